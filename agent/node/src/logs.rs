@@ -58,8 +58,8 @@ impl Write for RecentOutputWriter {
     }
 }
 
-/// The log filter and its reload handle. Limits openraft to warnings: it logs every message at `info`, and Regent logs what
-/// matters.
+/// Builds the log filter and its reload handle. The filter limits openraft to warnings, because openraft logs every message at
+/// `info`. Regent logs the important Raft events itself.
 fn filter(directives: &str) -> (reload::Layer<EnvFilter, Registry>, LogControl) {
     let quiet = |directives: &str| format!("openraft=warn,{directives}");
     let (filter, handle) = reload::Layer::new(EnvFilter::new(quiet(directives)));

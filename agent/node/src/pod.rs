@@ -1,5 +1,5 @@
-//! Support for running the agent in a pod. It reads its configuration from the environment that the injection webhook sets, and
-//! publishes the primary to the API server. It keeps running and can fail over while the API server is down.
+//! Support for running the agent in a pod. The agent reads its configuration from the environment that the injection webhook
+//! sets, and publishes the primary to the API server. The agent keeps running and can fail over while the API server is down.
 
 mod agent_ca;
 pub mod bootstrap;
@@ -42,7 +42,7 @@ const SERVICE_TIMEOUT: Duration = Duration::from_secs(2);
 const API_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// In the agent's directory: records the namespace in which it was created.
+/// The file in the agent's directory that records the namespace in which that directory was created.
 const NAMESPACE_FILE: &str = "namespace";
 
 /// The pod's identity and its API server clients.
@@ -98,10 +98,10 @@ pub async fn start() -> anyhow::Result<(Config, PodContext)> {
     Ok((config, context))
 }
 
-/// Decides whether this database member bootstraps the cluster or joins it.
+/// Builds the configuration of a database member, after deciding whether it bootstraps the cluster or joins it.
 async fn member_config(environment: Environment, context: &PodContext) -> anyhow::Result<Config> {
     let bootstraps = bootstrap::should_bootstrap(&environment, &context.other).await?;
-    bootstrap::keep_claimed(&environment, &context.other)?;
+    bootstrap::reclaim_record_in_background(&environment, &context.other)?;
     let passwords = environment.password_files()?;
     if !bootstraps && !bootstrap::is_member(&environment.state_dir)? {
         inherited::fetch(&environment, &context.other).await?;

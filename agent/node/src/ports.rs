@@ -1,8 +1,9 @@
 //! Reserves the server's ports while it is down.
 //!
-//! Linux picks ephemeral ports from 32768 up, which includes MySQL's 33062. A server cannot listen on such a port until a minute
-//! after the connection closes. Even a probe of a starting server may get that port and connect to itself. Linux skips bound
-//! ports, so the agent binds them without listening. Such a socket refuses connections and does not block the server.
+//! Linux picks ephemeral ports from 32768 up, which includes MySQL's admin port 33062. If an outgoing connection gets that port,
+//! the server cannot listen on it until a minute after the connection closes. Even a probe of a starting server may get that port
+//! and connect to itself. Linux never picks a bound port, so the agent binds the server's ports without listening. Such a socket
+//! refuses connections and does not block the server.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -1,5 +1,7 @@
-//! Watches every agent and publishes the route. Handles drains, which hold sessions for a switchover, and surveys, which list the
-//! sessions that cannot move.
+//! Watches every agent and publishes the route, which tells sessions where the primary is.
+//!
+//! It also handles two requests from the agents. A drain pauses the sessions for a switchover. A survey lists the sessions that
+//! could not move to a new primary.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,7 +18,8 @@ use crate::shared::{Shared, Survey, lock};
 use crate::topology::{Drain, Task, Topology};
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// A session answers a survey once its transaction has ended or has run longer than a drain may take.
+/// How long a survey waits for the sessions. A session answers once its transaction has ended, or once that transaction has run
+/// longer than a drain may take.
 const SURVEY_TIMEOUT: Duration = DRAIN_BUDGET.saturating_add(Duration::from_millis(200));
 
 struct AgentWatcher {

@@ -47,7 +47,7 @@ causes! {
 }
 
 impl Cause {
-    /// Whether applications usually keep such state for a few statements only.
+    /// Whether this cause is session state that applications usually release within a few statements.
     pub(crate) fn is_transient(self) -> bool {
         matches!(self, Self::Lock | Self::TemporaryTable | Self::Cursor)
     }
@@ -98,7 +98,7 @@ impl From<Cause> for Error {
     }
 }
 
-/// For `map_err` on the result of a codec.
+/// Turns any encoding or decoding error into [`Cause::Protocol`]. Pass it to `map_err`.
 pub(crate) fn malformed<E>(_: E) -> Cause {
     Cause::Protocol
 }

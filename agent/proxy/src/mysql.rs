@@ -169,7 +169,7 @@ impl Protocol for Mysql {
         self.ensure_movable(relay, round).await?;
         self.program_lookup = Some(Lookup::start(&self.shared, round));
         let mut connection = self.connection(relay);
-        // Ask for the count: MariaDB keeps warnings until a statement uses a table, so the last reply may not show them.
+        // Query the warning count: MariaDB keeps warnings until a statement uses a table, so the last reply may not show them.
         let warnings = connection.query_number("SELECT @@warning_count LIMIT 1").await;
         self.tracker.ledger.mark_results_lost(!matches!(warnings, Ok(Some(0))));
         warnings?;

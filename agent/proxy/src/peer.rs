@@ -24,7 +24,7 @@ const SMALL_READ: usize = 2 << 10;
 const LARGE_READ: usize = 32 << 10;
 /// An idle session frees buffers of at least this capacity.
 const IDLE_BUFFER_MAX: usize = 6 << 10;
-/// How long a client has to read its last message.
+/// How long [`Peer::close`] waits for the client to read the proxy's last message.
 const LINGER: Duration = Duration::from_secs(1);
 
 trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -107,7 +107,8 @@ impl Peer {
         if let Stream::Plain(stream) = &self.stream { Some(stream) } else { None }
     }
 
-    /// Fails if unencrypted input is still buffered, because it would be mistaken for encrypted input.
+    /// Upgrades the connection to TLS. Fails if unencrypted input is still buffered, because it would be mistaken for input that
+    /// arrived over TLS.
     pub(crate) async fn start_tls<F, S>(&mut self, handshake: impl FnOnce(TcpStream) -> F) -> Result<()>
     where
         F: Future<Output = io::Result<S>>,

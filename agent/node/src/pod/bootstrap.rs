@@ -19,14 +19,14 @@ pub use crate::compat::pod_bootstrap::*;
 /// recoverable.
 const NONCE_FILE: &str = "founding";
 const RAFT_DIR: &str = "raft";
-/// Between attempts to reach the API server, without which no member may bootstrap.
+/// The pause between attempts to claim the bootstrap record. No member may bootstrap while the API server is unreachable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry interval for restoring the bootstrap record in the background.
 const BACKGROUND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// One in this many failed attempts is logged.
 const LOG_EVERY: u32 = 10;
 
-/// Whether this member bootstraps the cluster. Waits for the API server only if the local checks leave that possible.
+/// Whether this member bootstraps the cluster. Waits for the API server only on pod 0, and only if it has no Raft state yet.
 pub(super) async fn should_bootstrap(environment: &Environment, client: &KubeClient) -> anyhow::Result<bool> {
     let directory = &environment.state_dir;
     if environment.ordinal != 0 {
@@ -70,7 +70,7 @@ pub(super) async fn should_bootstrap(environment: &Environment, client: &KubeCli
 
 /// Claims the bootstrap record again if it was recreated. Left unclaimed, it would let a pod with an empty volume bootstrap a
 /// second cluster.
-pub(super) fn keep_claimed(environment: &Environment, client: &Arc<KubeClient>) -> anyhow::Result<()> {
+pub(super) fn reclaim_record_in_background(environment: &Environment, client: &Arc<KubeClient>) -> anyhow::Result<()> {
     let directory = &environment.state_dir;
     if !is_member(directory)? || directory.join(NONCE_FILE).exists() {
         return Ok(());
@@ -104,7 +104,8 @@ pub fn remove_nonce(state_dir: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Whether the Raft directory holds more than a joining member's nonce. If so, the bootstrap record is not consulted.
+/// Whether this agent already belongs to a cluster: its Raft directory holds more than a joining member's nonce. Such an agent
+/// decides whether to bootstrap without reading the bootstrap record.
 pub(super) fn is_member(state_dir: &Path) -> anyhow::Result<bool> {
     let raft = state_dir.join(RAFT_DIR);
     match fs::read_dir(&raft) {

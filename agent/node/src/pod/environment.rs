@@ -77,7 +77,7 @@ pub(super) struct Environment {
     performance_sampling: bool,
     /// The server binary's path in its container image.
     server_command: Vec<String>,
-    /// Command-line arguments of the server being adopted, other than its database parameters.
+    /// The original command-line arguments of the server being adopted. Empty if `server_settings` covers all of them.
     pub(super) original_server_args: Vec<String>,
     /// See [`crate::config::Config::backup`]. Set only for the archiver.
     backup: Option<Backup>,
@@ -180,8 +180,10 @@ impl Environment {
         &self.data_dir
     }
 
-    /// Adapts the paths for another container of the pod, which gets its own directory for the supervisor socket. Such a
-    /// container either mounts the exchange directory at the path of the agent's directory, or mounts both at separate paths.
+    /// Adapts the paths for a container other than the agent's. That container gets its own directory for the supervisor socket.
+    ///
+    /// The container may mount the exchange directory (shared with the archiver) at the path of the agent's directory. In that
+    /// case `exchange_dir` is cleared. It is kept if the two directories are mounted at separate paths.
     pub(super) fn for_sidecar(mut self) -> std::io::Result<Self> {
         self.exchange_dir = self.exchange_dir.take().filter(|dir| !dir.starts_with(&self.state_dir));
         let dir = self.supervisor_socket.with_file_name("beside");

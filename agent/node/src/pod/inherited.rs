@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::environment::Environment;
 use crate::config::Config;
 
-/// In the agent's directory.
+/// The file with the inherited database parameters, in the agent's directory.
 const SETTINGS_FILE: &str = "server-settings.yaml";
 /// The `pg_hba.conf` and `pg_ident.conf` lines, in the same directory.
 const RULES_FILE: &str = "client-rules.conf";

@@ -1,5 +1,5 @@
-//! Copies this image's PostgreSQL binaries into a volume, from an init container. In a newer image, they serve the data until the
-//! major upgrade.
+//! Copies this image's PostgreSQL binaries into a volume, from an init container. A container with a newer PostgreSQL image runs
+//! these old binaries until the major upgrade has converted the data.
 //!
 //! ```text
 //!   <target>/usr/lib/postgresql/17/…   the image's layout, by which the binaries find each other
@@ -104,7 +104,8 @@ fn has_prefix(name: &OsStr, prefixes: &[&str]) -> bool {
     prefixes.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
 }
 
-/// Follows symlinks. Dangling ones point to manuals that images omit, and are skipped.
+/// Copies a directory tree without the JIT files, following symlinks. Dangling symlinks are skipped: they point to manuals that
+/// images omit.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
@@ -153,7 +154,8 @@ fn parse_ldd(output: &str) -> impl Iterator<Item = PathBuf> {
         .filter(|path| path.is_absolute() && !has_prefix(path.file_name().unwrap_or_default(), &C_LIBRARY_PREFIXES))
 }
 
-/// Sets the library path for this binary only, because the newer version has libraries with the same names.
+/// A shell script that runs `binary` with the copied libraries. It sets the library path for this binary only, because the newer
+/// PostgreSQL version has libraries with the same names.
 fn wrapper_script(target: &Path, binary: &Path) -> String {
     let quoted = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
     format!("#!/bin/sh\nLD_LIBRARY_PATH={} exec {} \"$@\"\n", quoted(&target.join("lib")), quoted(binary))

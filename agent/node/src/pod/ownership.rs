@@ -73,9 +73,10 @@ pub fn share(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Takes ownership of `dir`, which its owner has shared. Call [`make_private`] to lock out other users. `opt_out` is the
-/// annotation value that keeps the current owner. With `or_share` the change is optional, and the directory stays shared if the
-/// volume refuses it.
+/// Takes ownership of `dir`, after its owner has called [`share`]. Call [`make_private`] afterwards to lock out other users.
+///
+/// `opt_out` appears only in the error message: it is the value of the `regent.dev/agent-user` annotation that keeps the current
+/// owner. With `or_share`, a volume that cannot swap directories causes only a warning, and `dir` stays shared.
 ///
 /// # Errors
 /// Nothing changes if `dir` is not fully shared or the volume cannot swap it. After an interruption, call this again.
@@ -116,7 +117,7 @@ fn swap_in_new_dir(dir: &Path) -> io::Result<()> {
     let name = format!("regent-agent.{:016x}", crate::random::number());
     let new = dir.with_file_name(&name);
     let swap = || fs::rename_with(&new, dir, RenameFlags::EXCHANGE);
-    let replaced = create_target(&new, &name).and_then(|()| swap());
+    let replaced = create_dir_with_marker(&new, &name).and_then(|()| swap());
     if replaced.is_err() {
         // Not recursive, because a network file system may have swapped the directories despite the error.
         let _marker = fs::remove_file(new.join(PENDING_FILE));
@@ -126,7 +127,7 @@ fn swap_in_new_dir(dir: &Path) -> io::Result<()> {
 }
 
 /// Creates the new directory, with a synced marker that names where the old contents will be.
-fn create_target(new: &Path, name: &str) -> io::Result<()> {
+fn create_dir_with_marker(new: &Path, name: &str) -> io::Result<()> {
     fs::create_dir_with_mode(new, 0o700)?;
     fs::set_permissions(new, Permissions::from_mode(0o2770))?;
     let mut marker = OpenOptions::new().write(true).create_new(true).open(new.join(PENDING_FILE))?;

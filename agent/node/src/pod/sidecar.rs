@@ -1,5 +1,5 @@
-//! Support for the pod's other containers that have the server binaries. They use the agent's configuration. Before they
-//! bootstrap a cluster, they check the bootstrap record in its ConfigMap.
+//! Support for the pod's helper containers, which run the server binaries to adopt, restore or archive data. They use the agent's
+//! configuration. Before they bootstrap a cluster, they check the bootstrap record in its ConfigMap.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -30,8 +30,8 @@ pub fn settings() -> anyhow::Result<Config> {
     Ok(config)
 }
 
-/// Like [`settings`], without loading the adopted server's parameters. An adoption has yet to write them, and its rollback drops
-/// them.
+/// Like [`settings`], but does not load the adopted server's parameters. When an adoption starts, their file does not exist yet.
+/// When an adoption is rolled back, the parameters are discarded.
 pub(crate) fn adoption_settings() -> anyhow::Result<Config> {
     let mut config = base_config()?;
     inherited::set_paths(&mut config);
@@ -64,7 +64,8 @@ pub fn state_dir() -> PathBuf {
     std::env::var_os(pod_env::STATE_DIR).map_or_else(|| STATE_DIR.into(), PathBuf::from)
 }
 
-/// Whether this is the bootstrap member and has no data yet. Waits for the API server only if local checks pass.
+/// Whether this is the bootstrap member and has no data yet. Waits for the API server only on pod 0, and only if it has neither
+/// Raft state nor data.
 ///
 /// # Errors
 /// The volume was copied from another namespace, or cannot be read.
@@ -88,12 +89,13 @@ pub fn is_member() -> anyhow::Result<bool> {
     bootstrap::is_member(&state_dir())
 }
 
-/// Only the first pod of a StatefulSet bootstraps the cluster.
+/// Whether this is pod 0 of its StatefulSet, the only pod that may bootstrap the cluster.
 pub fn is_first_pod() -> anyhow::Result<bool> {
     Ok(read_env()?.ordinal == 0)
 }
 
-/// The server's arguments before the adoption, if its configuration files do not cover them.
+/// The command-line arguments with which the server ran before the adoption. Empty if the configured database parameters already
+/// cover all of them.
 pub fn old_arguments() -> anyhow::Result<Vec<String>> {
     Ok(read_env()?.original_server_args)
 }

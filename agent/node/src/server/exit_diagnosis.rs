@@ -4,7 +4,8 @@ pub use crate::compat::server_exit_diagnosis::*;
 use regent_core::Reason;
 use regent_core::versions::DATA_TOO_NEW;
 
-/// Includes "could not bind", because PostgreSQL reports a port in use on a `LOG` line, before the `FATAL` one.
+/// Substrings that mark an output line as an error. "could not bind" is included, because PostgreSQL reports a port in use on a
+/// `LOG` line, before the `FATAL` one.
 const ERROR_MARKERS: [&str; 4] = ["[ERROR]", "FATAL: ", "PANIC: ", "could not bind"];
 
 /// Errors that give no cause: they only announce the abort, or were sent to a client.
@@ -44,7 +45,8 @@ pub fn explain(tail: &str, starting: bool, ports: &str) -> String {
     }
 }
 
-/// Why the server can never start on these data and needs a reclone, and whether a newer server could start on them.
+/// Detects from the server's output that it can never start on these data, so that the member needs a reclone. Returns the
+/// reason, and whether a newer server version could start on the data.
 pub fn unusable(tail: &str) -> Option<(String, bool)> {
     let has_all = |markers: &[&str]| markers.iter().all(|marker| tail.contains(marker));
     // Caused by a user's own backup of a replica (MDEV-36025), or by a lost binlog.

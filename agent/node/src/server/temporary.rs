@@ -40,10 +40,11 @@ use crate::config::{Config, Database};
 use crate::ports::Port;
 use crate::setup::engine_of;
 
-/// Allows for a new supervisor waiting until the previous supervisor of the data directory has exited.
+/// How long the supervisor may take to respond. A new supervisor first waits until the previous supervisor of the data directory
+/// has exited.
 const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(30);
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Includes crash recovery.
+/// How long the server may take to start, including crash recovery.
 const START_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 /// A clean shutdown may have to flush all buffers. After this time the server is killed, and the stop fails.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -142,7 +143,7 @@ impl TemporaryServer {
         })
     }
 
-    /// Disables the sandbox that confines a temporary server, which is only meant for copies of the data.
+    /// Disables the sandbox, for a server that runs on the original data. The sandbox is meant only for servers on a copy.
     pub fn on_original_data(mut self) -> Self {
         self.host.isolation = None;
         self
@@ -184,7 +185,7 @@ impl TemporaryServer {
         }
     }
 
-    /// Like [`TemporaryServer::start`], but never retries without the user's configuration file.
+    /// Like [`TemporaryServer::start`], but does not retry a failed start. A retry could leave out the user's configuration file.
     ///
     /// # Errors
     /// As [`TemporaryServer::start`].
@@ -355,8 +356,8 @@ pub fn bind_to_parent(parent: Option<u32>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A path inside the member's run directory, or next to it if that does not exist yet. It is not created here, because its
-/// creator must assign it to the server's user.
+/// The path of the temporary server's run directory. It is inside the member's run directory, or next to it if that does not
+/// exist yet. This function creates no directory, because whoever creates one must make the server's user its owner.
 fn run_dir(database: &Database, name: &str) -> PathBuf {
     let dir_name = format!("{name}{}", std::process::id());
     if database.run_dir.is_dir() {

@@ -11,7 +11,8 @@ use regent_sys::fs::Permissions;
 
 use super::exchange;
 
-/// In the directory shared with the archiver: one fork ID per line, the newest last. A rolled-back restore needs the earlier IDs.
+/// The file that lists the forks, one ID per line, the newest last. It is in the directory shared with the archiver. Older IDs
+/// are kept, because the member needs them again if a restore is rolled back.
 const FILE: &str = "backup-forks";
 
 /// The current history ID. `incarnation` identifies the cluster's data, and changes with each in-place restore. Blocking I/O.

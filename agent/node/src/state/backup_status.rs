@@ -13,7 +13,8 @@ pub const FILE: &str = "backup.json";
 pub const REQUEST_FILE: &str = "backup.wanted";
 /// A command that has changed the repository creates this file, so that the archiver reads the repository again.
 pub const RESCAN_FILE: &str = "backup.rescan";
-/// The file with the result of the last upgrade rehearsal, in the directory that the agent and the archiver share.
+/// The file with the result of the last upgrade rehearsal: a trial PostgreSQL major upgrade on a copy of the data. It is in the
+/// directory that the agent and the archiver share.
 pub const REHEARSAL: &str = "upgrade.json";
 
 /// The backup status that this member's archiver last reported. Blocking I/O.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 const FILE: &str = "data-mount.json";
 
-/// All methods block.
+/// Checks that the data volume is still mounted at its recorded mount point. All checks do blocking I/O.
 #[derive(Clone, Debug)]
 pub struct DataMount {
     file: PathBuf,
@@ -31,8 +31,8 @@ impl DataMount {
         Self { file: agent_directory.join(FILE), data_dir: data_dir.to_owned() }
     }
 
-    /// Why the data directory must not be used. `supervisor` is the random ID (nonce) of the connected supervisor process. The
-    /// result is recorded only if it is given.
+    /// Why the data directory must not be used, or `None` if it is usable. `supervisor` is the random ID (nonce) of the connected
+    /// supervisor process. If `supervisor` is `None`, the check does not update the stored record.
     pub fn problem(&self, supervisor: Option<u64>) -> Option<String> {
         let cause = self.check(supervisor).unwrap_or_else(|error| Some(format!("cannot check the data volume: {error}")))?;
         let hint = format!("If you moved the data on purpose, delete {} first", self.file.display());

@@ -59,8 +59,8 @@ fn drop_stale_request(agent_dir: &Path, dir: &Path) -> io::Result<()> {
     if is_awaited { Ok(()) } else { fs::remove_file(request_file) }
 }
 
-/// Copies the legacy backup status to an existing exchange directory elsewhere, so that the server keeps retaining unarchived WAL
-/// or binlog.
+/// Copies the backup status that an older agent left in `agent_dir` to the existing exchange directory `dir`, unless `dir`
+/// already has one. With that status, the server keeps retaining unarchived WAL or binlog.
 pub fn migrate_status(agent_dir: &Path, dir: &Path) {
     let (from, to) = (agent_dir.join(backup_status::FILE), dir.join(backup_status::FILE));
     let copied = match fs::symlink_metadata(&to) {

@@ -88,7 +88,8 @@ impl RecordFile {
         }
     }
 
-    /// Takes over the record that member `from` left in this directory. Any other member's record is left unchanged.
+    /// Rewrites the record under this member's ID. `from` is the ID that the member had before it was removed from the cluster. A
+    /// record with any other ID is left unchanged.
     pub fn inherit(&self, from: u64) -> Result<(), String> {
         let old = Self { member: from, ..self.clone() };
         // Nothing to do if the agent had already taken the record over before a crash.

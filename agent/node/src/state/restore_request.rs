@@ -18,7 +18,7 @@ const OUTPUT_TAIL_BYTES: u64 = 8 << 10;
 /// The arguments for one run of `regent restore`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRequest {
-    /// Random.
+    /// A random ID that matches the result to this request.
     pub id: u64,
     /// The recovery target. `None` discards restored data that were not swapped in.
     pub to: Option<RestoreAction>,
@@ -41,7 +41,8 @@ pub struct RestoreResult {
 }
 
 impl RestoreRequest {
-    /// Uses `--option=value`, so that no value can be parsed as another option.
+    /// The command-line arguments for `regent restore`. They have the form `--option=value`, so that no value can be parsed as
+    /// another option.
     pub fn args(&self) -> Vec<String> {
         let target = match &self.to {
             Some(RestoreAction::At(at)) => format!("--at={at}"),

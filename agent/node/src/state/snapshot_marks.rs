@@ -18,12 +18,13 @@ use regent_core::Position;
 use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
-/// In the data directory, in the order in which they are written. Empty while no snapshot is taken.
+/// The marker files in the data directory, in the order in which they are written. They are empty except during a snapshot.
 pub const FILES: [&str; 2] = [".regent-cut", "regent.cut"];
 
 /// How long a busy disk may delay the next marker.
 const MAX_MARKER_DELAY: Duration = Duration::from_secs(10);
-/// Enough to find the newest write, because the server's logs are in the data directory or one level below.
+/// How many levels of subdirectories are searched for the newest write. The server's logs are in the data directory or one level
+/// below.
 const SCAN_DEPTH: u32 = 1;
 
 const NOT_ATOMIC: &str = "the storage did not copy the volume atomically: no snapshot of this class can be trusted; choose another \
@@ -50,7 +51,7 @@ pub struct Mark {
     pub held: Option<Position>,
 }
 
-/// Whether `data` is a still unprocessed copy from snapshot `id`.
+/// Whether `data` was copied from snapshot `id` and still has its markers, which [`remove`] deletes.
 pub fn is_from_snapshot(data: &Path, id: &str) -> bool {
     read(&data.join(FILES[0])).is_some_and(|mark| mark.id == id)
 }

@@ -67,7 +67,8 @@ impl<'a> Connection<'a> {
     }
 }
 
-/// Reads from the end, because MariaDB may add fields in the middle.
+/// Parses the type and flags of a column definition. It reads from the packet's end, because MariaDB may add fields in the
+/// middle.
 fn parse_column(payload: &[u8]) -> Result<(ColumnType, ColumnFlags), Cause> {
     let [.., kind, low, high, _decimals, _, _] = *payload else { return Err(Cause::Protocol) };
     Ok((kind.try_into().map_err(malformed)?, ColumnFlags::from_bits_retain(u16::from_le_bytes([low, high]))))

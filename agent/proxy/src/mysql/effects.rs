@@ -72,7 +72,8 @@ pub(super) struct Effects {
     pub(super) statements: usize,
     /// The request has a stored program's body, whose statements may not run.
     pub(super) is_compound: bool,
-    /// Bit masks of the earlier results (such as `ROW_COUNT()`) that the request reads, and that it certainly overwrites.
+    /// A bit mask of the results of earlier statements, such as `ROW_COUNT()`, that the request reads. `results_overwritten` has
+    /// those that it certainly overwrites.
     pub(super) results_read: u16,
     pub(super) results_overwritten: u16,
     pub(super) calcs_found_rows: bool,
@@ -188,7 +189,8 @@ impl Effects {
         }
     }
 
-    /// Returns `None` where a statement ends too early to have an effect.
+    /// Records the effects of one statement, based on its leading keywords. Returns `None` if it ends too early to have an
+    /// effect.
     fn scan_statement(&mut self, mut rest: TokenCursor<'_>) -> Option<()> {
         use Effect::{Acquire, IncrementCounter, Release};
         let list = &mut self.list;

@@ -75,7 +75,7 @@ impl Greeting {
         self.0.nonce()
     }
 
-    /// MariaDB clears this flag to announce its own capabilities.
+    /// Recognizes MariaDB, which clears `CLIENT_LONG_PASSWORD` to announce its extended capabilities.
     pub(super) fn is_mariadb(&self) -> bool {
         !self.flags().contains(Flags::CLIENT_LONG_PASSWORD)
     }
@@ -124,7 +124,7 @@ impl HandshakeResponse {
         payload
     }
 
-    /// Fails if the client claims TLS that it has not started.
+    /// Sets `CLIENT_SSL` to match the connection. Fails if the client set that flag without starting TLS.
     pub(super) fn with_tls(mut self, is_tls: bool) -> Result<Self, Cause> {
         if self.flags.contains(Flags::CLIENT_SSL) && !is_tls {
             return Err(Cause::Protocol);

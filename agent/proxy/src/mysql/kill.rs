@@ -1,7 +1,8 @@
 //! Connection IDs for `KILL`.
 //!
-//! A driver cancels a query by the ID in its greeting. A server's ID would name another session on the next primary. Clients
-//! therefore get IDs that are far from the server's, and the tracker translates them.
+//! A driver cancels a query by the connection ID from the server's greeting. After a switchover, that ID would name another
+//! session on the new primary. The proxy therefore gives clients its own IDs, from a range far above the server's. `MysqlTracker`
+//! translates them in `KILL` commands.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -13,7 +14,8 @@ use crate::topology::Token;
 pub(super) const FIRST_ID: u32 = 1 << 30;
 
 pub(super) type ConnectionIds = Mutex<HashMap<u32, Option<(Token, u32)>>>;
-/// Maps a proxy-assigned connection ID to the server's ID, if that session is on the caller's server.
+/// Maps a proxy-assigned connection ID to the server's ID. Returns `None` unless the target session is on the same server as the
+/// session that sends the `KILL`.
 pub(super) type Resolver = Box<dyn Fn(u32) -> Option<u32> + Send + Sync>;
 
 /// Reserves an ID until it is dropped.
@@ -23,7 +25,7 @@ pub(super) struct Registration {
 }
 
 impl Registration {
-    /// The ID is random, so that other proxies are unlikely to have it.
+    /// Reserves an unused ID. It is random, so that other proxies are unlikely to assign the same one.
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
         let mut ids = lock(&shared.mysql.connection_ids);
         let mut client_id = FIRST_ID + rand::random_range(0..FIRST_ID / 2);

@@ -35,7 +35,8 @@ pub(super) struct Ledger {
     pub(super) statements: Statements,
     resources: BTreeSet<Resource>,
     user_locks: usize,
-    /// The statements that the proxy has seen, by `Com_*` counter. The server also counts those in stored programs.
+    /// How many statements the proxy has seen for each `Com_*` counter. The server also counts statements inside stored programs,
+    /// so a mismatch reveals state that the proxy has not tracked.
     statement_counts: BTreeMap<&'static str, u64>,
     /// The variables that the session has set.
     pub(super) assigned_variables: BTreeSet<Vec<u8>>,
@@ -136,7 +137,8 @@ impl Ledger {
         if is_safe { Ok(()) } else { Err(Cause::PreviousResult) }
     }
 
-    /// Call it when the proxy runs its own statements in the session, which overwrite the previous results.
+    /// Marks the results of the client's last statement, such as `ROW_COUNT()`, as lost. Call it when the proxy runs its own
+    /// statements in the session, because they overwrite those results.
     pub(super) fn mark_results_lost(&mut self, has_warnings: bool) {
         self.lost_results |= ROW_COUNT | FOUND_ROWS | if has_warnings || self.has_warnings { WARNINGS } else { 0 };
     }

@@ -65,7 +65,8 @@ pub(super) async fn send_handshake(
     Ok(())
 }
 
-/// Returns what a later login needs, and the server's OK. `handshake` ends up with the plugin that the server chose.
+/// Relays the authentication exchange between the client and the server. Returns the credential for repeating the login, if the
+/// proxy could obtain one, and the server's OK packet. Sets `handshake.plugin` to the plugin that the server chose.
 pub(super) async fn authenticate_client(
     shared: &Shared,
     client: &mut Packets<'_>,

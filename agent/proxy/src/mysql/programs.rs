@@ -1,4 +1,5 @@
-//! Finds the session state that stored programs may have changed, by matching the names in statements to the agents' list.
+//! Finds the session state that stored programs may have changed. An agent lists the stored programs and their effects. The proxy
+//! looks up the identifiers from a session's statements in that list.
 
 use std::collections::HashMap;
 use std::sync::Arc;

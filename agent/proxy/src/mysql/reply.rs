@@ -53,7 +53,7 @@ pub(super) enum Packet {
 }
 
 impl Status {
-    /// From the start of an OK or EOF packet.
+    /// Parses the status from the first bytes of an OK or EOF packet.
     pub(super) fn parse(head: &[u8]) -> Option<Self> {
         let mut input = ParseBuf(head.get(1..)?);
         let (flags, warnings);
@@ -104,7 +104,7 @@ impl Reply {
                 }
                 _ => (Expect::Rows, Packet::Other),
             },
-            // A row starts with this byte too if its first value has 16 MiB or more.
+            // Check the length, because a row also starts with the EOF byte if its first value has 16 MiB or more.
             (Expect::Rows, [EOF, ..]) if length < MAX_PAYLOAD_LEN => end_of_result(Status::parse(head)?),
             (Expect::Rows, _) => (Expect::Rows, Packet::Row),
             (Expect::Prepared, _) => {

@@ -12,7 +12,8 @@ use super::wire::command::COM_INIT_DB;
 use super::{Mysql, MysqlTracker};
 use crate::error::{Cause, Error, Result, malformed};
 
-/// Selects from a derived table, which makes MariaDB clear the warnings left by restoring the session.
+/// Reads the session's [`Identity`]. It selects from a derived table, which makes MariaDB clear the warnings left by restoring
+/// the session.
 const IDENTITY_SQL: &str = "SELECT CAST(CURRENT_USER() AS BINARY), CAST(CURRENT_ROLE() AS BINARY), CAST(DATABASE() AS BINARY), \
     CAST(@@collation_database AS BINARY) FROM (SELECT 1) one LIMIT 1";
 /// Errors for setting a privileged, global or read-only variable. They are ignored for a variable that the session never set,
@@ -159,7 +160,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns whether any variable differed. Those in `required` must be settable.
+    /// Sets each system variable that differs from its captured value, and returns whether any differed. [`NOT_SETTABLE_ERRORS`]
+    /// are ignored, except for the variables in `required`.
     async fn set_system_variables(&self, connection: &mut Connection<'_>, required: &BTreeSet<Vec<u8>>) -> Result<bool> {
         let names = self.system_variables.iter().map(|(name, _)| name.clone()).collect();
         let current = variables::read(connection, names).await?;
@@ -175,7 +177,8 @@ impl State {
         Ok(!differing.is_empty())
     }
 
-    /// MySQL reports its roles as SQL, and MariaDB as a bare name.
+    /// The `SET ROLE` statement that restores the captured role. MySQL's `CURRENT_ROLE()` is already quoted. MariaDB's is a bare
+    /// name.
     fn set_role_sql(&self, is_mariadb: bool) -> String {
         match self.identity.role.as_str() {
             "" => "SET ROLE NONE".to_owned(),

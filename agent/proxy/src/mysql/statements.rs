@@ -49,7 +49,7 @@ pub(super) struct Statements {
     by_name: BTreeMap<Vec<u8>, (Option<Source>, DynamicSql)>,
     last_id: u32,
     pub(super) last_prepared: Option<u32>,
-    /// The total size of the sources.
+    /// The total size of the requests that are kept for preparing the statements again.
     source_bytes: usize,
 }
 
@@ -59,7 +59,7 @@ impl Statements {
         Self { last_id: self.last_id, ..Self::default() }
     }
 
-    /// Returns the ID for the client.
+    /// Registers a statement that the server has prepared. Returns the ID by which the client will refer to it.
     pub(super) fn prepare(
         &mut self,
         server_statement_id: u32,

@@ -45,9 +45,11 @@ pub struct MysqlTracker {
     command: Command,
     reply: Reply,
     status: StatusFlags,
-    /// Permanently overrides the phase. Bytes are then forwarded without parsing.
+    /// Set once the client quits, or starts a binlog dump or a clone. The session then stays in this phase, and its bytes are
+    /// forwarded without parsing.
     final_phase: Option<Phase>,
-    /// Counts the requests that passed while a switchover held new ones back, because they read the previous statement's result.
+    /// Counts the follow-up requests, such as `SHOW WARNINGS`, that were let through while a switchover held other requests back.
+    /// They read the previous statement's result, which only the old primary has.
     follow_ups: u8,
 }
 
@@ -177,7 +179,8 @@ impl MysqlTracker {
         Some(command)
     }
 
-    /// Replaces the client's IDs in `head`. Returns a new head where its length changes.
+    /// Replaces the proxy-assigned statement or connection ID in `head`, the start of the command's payload, with the server's
+    /// ID. Edits `head` in place, or returns a replacement if the length may change.
     fn translate_ids(&mut self, command: &Command, head: &mut [u8]) -> Option<Vec<u8>> {
         match (command.code, command.statement, &command.effects.list[..]) {
             (code, Some(id), _) => {

@@ -126,7 +126,7 @@ pub(super) async fn read(connection: &mut Connection<'_>, names: Vec<String>) ->
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    // The first column of each variable is there for its type.
+    // Select three columns per variable: `a` gives its type, `b` its value, and `c` its collation.
     let columns: Vec<_> =
         names.iter().map(|name| format!("{name} a, CAST({name} AS BINARY) b, CAST(COLLATION({name}) AS BINARY) c")).collect();
     let response = connection.query(&format!("SELECT {} LIMIT 1", columns.join(", "))).await?;

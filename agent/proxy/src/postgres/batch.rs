@@ -16,9 +16,10 @@ use crate::error::{Cause, Error, Result, malformed};
 use crate::peer::Peer;
 use crate::tracker::STATE_BYTES_MAX;
 
-/// The name of the proxy's own prepared statement. A simple query would destroy the client's unnamed statement.
+/// The name under which the proxy prepares its own statements. The proxy avoids the simple query protocol, which would destroy
+/// the client's unnamed statement.
 pub(super) const OWN_STATEMENT: &str = "regent_proxy";
-/// In the binary format, `text` and `bytea` are their plain bytes whatever the session's settings.
+/// The format code for binary results. In this format, `text` and `bytea` are their plain bytes whatever the session's settings.
 const BINARY: i16 = 1;
 pub(super) const TRUE: &[u8] = &[1];
 
@@ -44,7 +45,7 @@ impl Batch {
         batch
     }
 
-    /// Runs in a transaction that is rolled back. Prepared statements survive the rollback.
+    /// Creates a batch that runs in a read-only transaction and rolls it back. Prepared statements survive the rollback.
     pub(super) fn read_only() -> Result<Self, Cause> {
         let mut batch = Self { rolls_back: true, ..Self::new() };
         batch.command("BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY")?;

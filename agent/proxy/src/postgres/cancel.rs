@@ -15,7 +15,8 @@ use crate::shared::{CONNECT_TIMEOUT, Shared, lock};
 use crate::topology::Target;
 
 const CANCEL_REQUEST: [u8; 4] = 80_877_102_u32.to_be_bytes();
-/// An idle backend ignores a cancel request, so a held query gets this long to reach the backend first.
+/// How long a cancel request waits after the proxy releases a query that it held during a switchover. The query must reach the
+/// backend first, because an idle backend ignores a cancel request.
 const CANCEL_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) type Keys = Mutex<HashMap<Vec<u8>, watch::Receiver<Backend>>>;
@@ -28,7 +29,7 @@ pub(super) struct Backend {
     pub(super) held: bool,
 }
 
-/// Maps a client's key until it is dropped.
+/// Maps a client's cancel key to its current backend. Dropping the registration removes the mapping.
 pub(super) struct Registration {
     shared: Arc<Shared>,
     client_key: Vec<u8>,
@@ -57,7 +58,8 @@ pub(super) fn requested_key(packet: &[u8]) -> Option<&[u8]> {
     packet.strip_prefix(&CANCEL_REQUEST)
 }
 
-/// Returns when the server has acted. The protocol has no reply.
+/// Forwards a cancel request to the session's current backend. The protocol has no reply, so this waits until the server closes
+/// the connection.
 pub(super) async fn forward(shared: &Shared, client_key: &[u8], use_tls: bool) {
     if let Some((target, key)) = resolve(shared, client_key).await
         && !matches!(timeout(CONNECT_TIMEOUT, send(&target, &key, use_tls)).await, Ok(Ok(())))

@@ -5,13 +5,15 @@ use super::custom_settings::SettingNames;
 use super::scan::Findings;
 use crate::error::Cause;
 
-/// Columns: name, body, owned by an extension, in a procedural language other than PL/pgSQL. OIDs below 16384 are built in.
+/// Selects the user-defined functions that may affect session state. OIDs below 16384 are built in. The columns are the name, the
+/// body, whether an extension owns the function, and whether it is in a procedural language other than PL/pgSQL.
 const FUNCTIONS_SQL: &str = "SELECT convert_to(proname, 'UTF8'), convert_to(body, 'UTF8'), \
         EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e'), is_foreign \
     FROM pg_proc p JOIN (SELECT oid, lanispl AND lanname <> 'plpgsql' AS is_foreign FROM pg_language) l ON l.oid = prolang, \
         concat(COALESCE(pg_get_function_sqlbody(p.oid), prosrc), ';', pg_get_expr(proargdefaults, 0)) body \
     WHERE p.oid >= 16384 AND (is_foreign OR body ~* $1)";
-/// A pre-filter for function bodies. It covers every keyword that the scan looks for.
+/// A regex by which the server pre-filters function bodies. It covers the keywords that [`Findings::of`] looks for, except `DO`
+/// and `PREPARE`.
 const KEYWORDS: &[u8] = b"set|show|execute|lastval|currval|query_to_xml|ts_stat|ts_rewrite|u&";
 /// Selects everything besides function bodies that can name a setting, such as policies, defaults, triggers and rules.
 const EXPRESSIONS_SQL: &str = "SELECT convert_to(body, 'UTF8') FROM ( \

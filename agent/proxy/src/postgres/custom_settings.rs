@@ -66,7 +66,7 @@ impl SettingNames {
         }
     }
 
-    /// `start` is the part of the name that is known.
+    /// Records an access to a setting whose name is computed at run time. `start` is the known beginning of the name.
     pub(super) fn add_computed(&mut self, access: Access, start: &[u8]) {
         match access {
             Access::Read => self.overflowed |= !insert(&mut self.computed_reads, &prefix(start)),
@@ -97,8 +97,11 @@ impl SettingNames {
         self.has_hidden_writes || self.computed_writes.contains(&b""[..])
     }
 
-    /// Fails if a move could lose a setting that is read. Returns what stays readable, or `None` if nothing can be lost.
-    /// `declared` (`--custom-setting`) covers only computed names with one of its prefixes.
+    /// Fails if moving the session could lose a setting that is read. Returns the settings that the session may read after the
+    /// move, or `None` if no setting can be lost.
+    ///
+    /// `declared` holds the names from `--custom-setting`. They cover only computed names with one of their prefixes, such as
+    /// `app.`.
     pub(super) fn check(&self, declared: &[String]) -> Result<Option<ReadableSettings>, Cause> {
         if self.overflowed {
             return Err(Cause::Setting);

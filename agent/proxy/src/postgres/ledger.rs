@@ -20,7 +20,7 @@ pub(super) struct Ledger {
     pub(super) catches_sequence_error: bool,
     pub(super) has_moved: bool,
     readable_settings: Option<ReadableSettings>,
-    /// Only the statements that access a setting each time they are bound.
+    /// The prepared statements, by name, that access a setting each time they are bound. Other statements are not tracked here.
     statements: BTreeMap<Vec<u8>, Statement>,
 }
 
@@ -30,8 +30,8 @@ struct Statement {
     changed_setting_groups: u8,
 }
 
-/// The methods that record a request fail if it could get a wrong result because session state was lost in a move to a new
-/// primary.
+/// Moving to a new primary can lose session state. A method that records a request fails if that request could get a wrong result
+/// because of the lost state.
 impl Ledger {
     pub(super) fn on_moved(&mut self, readable: Option<&ReadableSettings>) {
         self.has_moved = true;

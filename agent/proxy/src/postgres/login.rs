@@ -36,7 +36,8 @@ pub(super) struct StartupReply {
     pub(super) cancel_key: Vec<u8>,
 }
 
-/// Returns once the server has accepted the client, with what a later login needs.
+/// Authenticates the client against the server. Returns the credential for repeating the login on a new primary, or `None` if the
+/// login cannot be repeated.
 pub(super) async fn authenticate_client(
     shared: &Shared,
     client: &mut Peer,

@@ -1,7 +1,8 @@
 //! Determines whether a prepared statement would mean the same if it were prepared again now.
 //!
-//! Parsing converts literals under the settings of that moment. For an array or row, it also runs the checks of domains, as the
-//! current role. The server reports changes of some settings after each `Sync`. For the rest, any assignment counts as a change.
+//! When the server parses a statement, it converts literals under the settings of that moment. For an array or row literal, it
+//! also runs the check constraints of domains, as the current role. The server reports changes of some settings after each
+//! `Sync`. For the settings that it does not report, the proxy counts any assignment as a change.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hasher as _};
@@ -17,7 +18,7 @@ const ENCODING: u8 = 1 << 1;
 const OTHER: u8 = 1 << 2;
 const ROLE: u8 = 1 << 3;
 const SEARCH_PATH: u8 = 1 << 4;
-/// The time itself, for a literal such as `'now'`.
+/// Not a setting: stands for the current time, on which a literal such as `'now'` depends.
 const CLOCK: u8 = 1 << 5;
 /// Stands for every group assigned so far, which `RESET ALL` changes.
 const RESET_ALL: u8 = 1 << 6;
@@ -31,15 +32,16 @@ const PREPARE_HASHES_MAX: usize = 4096;
 /// Statements that the server does not analyze until they run.
 static UTILITY: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A \s* (?:set|reset|show|begin|commit|rollback)\b"));
 static QUOTED: LazyLock<Regex> = LazyLock::new(|| pattern(r#"'[^']*' | "[^"]*" | --[^\n\r]* | /\*.*?\*/"#));
-/// Matches SQL for which the worst is assumed: escapes, dollar quotes and nested comments, which can mislead [`QUOTED`], and JSON
-/// functions, which can return a domain.
+/// Matches SQL that is assumed to depend on every group of settings. Escapes, dollar quotes and nested comments match because
+/// they can mislead [`QUOTED`]. JSON functions match because they can return a domain.
 static AMBIGUOUS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(r"\\ | u&' | \$(?:[a-z_\x80-\xff][\w\x80-\xff]*)?\$ | /\*(?:[^*]|\*+[^*/])*/\* | \bjson_(?:value|query|table)\b")
 });
 static RELATIVE_TIME: LazyLock<Regex> =
     LazyLock::new(|| pattern(r#"['${\[(,"] [\s\d:]* (?:now|today|tomorrow|yesterday) [\s\d:]* ['$}\]),"]"#));
 
-/// All fields but the last two are bit sets of setting groups.
+/// Tracks which settings a session's prepared statements depend on, and which have changed. Each `u8` field is a bit set of
+/// setting groups.
 #[derive(Default)]
 pub(super) struct ParseContext {
     /// The groups that named statements depend on. `changed_groups` has those that changed after parsing.
@@ -50,7 +52,7 @@ pub(super) struct ParseContext {
     /// The server does not report a change that is undone within a round.
     needed_in_round: u8,
     assigned_in_round: u8,
-    /// Needed by statements that were parsed after another one had executed in the same round.
+    /// The groups that pipelined statements depend on: statements parsed after another one had executed in the same round.
     needed_in_pipeline: u8,
     /// The groups assigned in this transaction, whose end may undo the assignments.
     assigned_in_transaction: u8,

@@ -1,7 +1,8 @@
 //! Searches SQL for the session state that the server does not report.
 //!
-//! The search ignores quoting, so it covers function bodies and works in any encoding. It stops at each keyword that can access a
-//! setting. Unless a known form follows, it assumes the worst. A falsely detected name is harmless.
+//! The search ignores quoting, so it covers function bodies and works in any encoding. It examines each keyword that can access a
+//! setting. If it does not recognize the syntax after the keyword, it assumes that any setting may be accessed. Mistaking other
+//! text for a setting's name is harmless.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -43,7 +44,8 @@ static NAME_PREFIX: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\A "? [\s(]+ (
 static LOCAL_SET_CONFIG: LazyLock<Regex> = LazyLock::new(|| {
     pattern(r"\A \s*\( (?:[^()']|'[^']*'|\((?:[^()']|'[^']*'|\([^()]*\))*\))* , \s* (?:is_local\s*=>\s*)? true \s* \)")
 });
-/// What follows an `EXECUTE` that cannot become a `SET`: one statement with a fixed verb, and only quoted text inserted.
+/// Matches the argument of an `EXECUTE` that cannot run a `SET`. Such an argument builds a single statement that starts with a
+/// fixed keyword, and inserts only quoted identifiers and literals into it.
 static FIXED_STATEMENT: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
         &r"\A \s* (?: VERB (?:[^';\\]|'')* ' (?:\s*\|\|\s* (?:'(?:[^';\\]|'')*' | quote_(?:ident|literal|nullable)\([\w.\s:]*\)))*
@@ -57,7 +59,7 @@ static PLAIN_BLOCK: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A ~ (?:languag
 static DO_BLOCK: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A ~ (?:language\b|\$|e?'|u&|/\*)"));
 static OTHER_LANGUAGE: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\blanguage ~ ["']? pl(?:[^p]|p[^g])"#));
 static ROUTINE_DEFINITION: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(?:create|replace) ~ (?:function|procedure)\b"));
-/// A handler for the error of `currval` without a value.
+/// Matches an exception handler that would catch the error that `currval` raises before the session has called `nextval`.
 static CATCHES_ERROR: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"\b(?:when|or) ~ (?:others|object_not_in_prerequisite_state|sqlstate ~ '+55000)\b"));
 /// Matches if the preceding statement has advanced a sequence.
@@ -75,7 +77,7 @@ pub(super) struct Findings {
     pub(super) has_prepare: bool,
     pub(super) seeds_random: bool,
     pub(super) reads_sequence: bool,
-    /// An exception handler would hide that `currval` has lost its value.
+    /// The SQL reads `currval` or `lastval` and catches their error. That would hide that a move to a new primary lost the value.
     pub(super) catches_sequence_error: bool,
     /// The text has procedural code, in which `EXECUTE` runs a string.
     pub(super) has_procedural_code: bool,
@@ -120,7 +122,8 @@ impl Findings {
         let previous = before.iter().rfind(|byte| !matches!(byte, b' ' | b'\t'));
         let is_first = previous.is_none_or(|byte| !byte.is_ascii_alphanumeric());
         match keyword {
-            // After a name, record only custom settings: `UPDATE users SET role` names a column, but `CREATE FUNCTION` can set one.
+            // If `SET` follows an identifier, record only custom settings. In `UPDATE users SET role`, `role` is a column. But
+            // `CREATE FUNCTION … SET app.tenant` does assign a setting.
             b"set" if follows_a_name(before) => self.names.add(Access::Write, &take_name(&mut &*rest)),
             b"set" | b"reset" => self.scan_statement(Access::Write, rest),
             b"show" if is_first || self.has_procedural_code => self.scan_statement(Access::Read, rest),
@@ -160,7 +163,7 @@ impl Findings {
         }
     }
 
-    /// `text` follows `SET`, `RESET` or `SHOW`.
+    /// Records the setting that a `SET`, `RESET` or `SHOW` accesses. `text` is what follows the keyword.
     fn scan_statement(&mut self, mut access: Access, text: &[u8]) {
         let mut rest = text;
         let mut name = take_name(&mut rest);

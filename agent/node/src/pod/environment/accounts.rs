@@ -52,7 +52,8 @@ pub(crate) struct PasswordFiles {
 }
 
 impl Accounts {
-    /// Only the `postgres` superuser, whose database of the same name always exists.
+    /// Configures the `postgres` superuser and no application account. A database named `postgres` is not created, because it
+    /// always exists.
     fn postgres_superuser_only(root: Option<Password>, database: Option<String>) -> Self {
         Self { application: None, root_password: root, database: database.filter(|name| name != "postgres") }
     }
@@ -65,7 +66,7 @@ impl EnvReader<'_> {
         text.or_else(|| self.optional(&format!("{name}_FILE")).map(|path| Password::File(path.into())))
     }
 
-    /// A password comes from a variable, from a file, or from the cluster's generated Secret.
+    /// Reads the accounts to create. Each password comes from a variable, from a file, or from the cluster's generated Secret.
     pub(super) fn accounts(&self, engine: EngineKind) -> Accounts {
         let (user, database) = (self.optional(pod_env::APP_USER), self.optional(pod_env::APP_DATABASE));
         let (given, root) = (self.password_from_env(pod_env::APP_PASSWORD), self.password_from_env(pod_env::ROOT_PASSWORD));
@@ -96,7 +97,7 @@ impl EnvReader<'_> {
 }
 
 impl Environment {
-    /// A password from the environment is written to an in-memory file.
+    /// Returns the password file of each account. A password from an environment variable is first written to an in-memory file.
     pub(crate) fn password_files(&self) -> anyhow::Result<PasswordFiles> {
         let application = self.accounts.application.as_ref();
         let password_of = |extra_account: fn(&Application) -> &Option<ExtraAccount>| {
@@ -116,8 +117,8 @@ impl Environment {
             Some(Password::File(path)) => Ok(Some(path.clone())),
             Some(Password::Text(password)) => {
                 let path = self.supervisor_socket.with_file_name(name);
-                // Append a newline, because reading strips one. A trailing newline of the password must survive, as clients of
-                // the Secret send it.
+                // Append a newline, because `read_user_password` strips one. If the password itself ends in a newline, that one
+                // must survive: clients that read the same Secret send it as part of the password.
                 let written = write_private(&path, format!("{}\n", password.reveal())).map(|()| path.clone());
                 written.map(Some).map_err(|error| anyhow::anyhow!("cannot write {}: {error}", path.display()))
             }

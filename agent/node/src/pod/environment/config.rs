@@ -14,14 +14,17 @@ const CACHE_MB: u64 = 64;
 /// How long the router holds a new connection while the primary changes, ms.
 const ROUTER_HOLD_MS: u64 = 10_000;
 
-/// Waits two kube-proxy sync periods, so that kube-proxy applies the switchover immediately. Deleting a pod changes its
-/// EndpointSlices one by one: kube-proxy applies the first change at once, the rest one `minSyncPeriod` later, and is idle after
-/// another. The default period of one second gives 2200 ms.
+/// How long the primary of a deleted pod keeps serving before it switches over. The delay is just over two kube-proxy sync
+/// periods (2200 ms by default), so that kube-proxy is idle and applies the switchover immediately.
+///
+/// Deleting a pod changes its EndpointSlices one by one. kube-proxy applies the first change at once and the rest one
+/// `minSyncPeriod` later. It is idle after a second period.
 fn switchover_delay_ms(period_seconds: u16) -> u64 {
     u64::from(period_seconds) * 2_000 + 200
 }
 
-/// Extends the default drain period, which assumes a kube-proxy sync period of one second.
+/// The drain period, during which a former primary keeps no client sessions. The default assumes a kube-proxy sync period of one
+/// second, so a longer sync period extends it.
 fn drain_ms(period_seconds: u16) -> u64 {
     crate::config::default_drain_ms() + u64::from(period_seconds.saturating_sub(1)) * 1_000
 }
@@ -131,7 +134,7 @@ impl Environment {
         }
     }
 
-    /// A witness always joins, and has no server.
+    /// The configuration of a witness, which never bootstraps the cluster and has no database server.
     pub(crate) fn witness_config(self) -> Config {
         let mut config = self.config(false, PasswordFiles::default());
         config.member.database = None;
@@ -156,7 +159,8 @@ impl Environment {
         }
     }
 
-    /// The controller's headless Service, which also lists unready pods, then the pod's own Service.
+    /// The addresses at which a joining member looks for the cluster. The controller's headless Service, which also lists unready
+    /// pods, comes first. The pod's own Service follows.
     fn join_addresses(&self) -> Vec<String> {
         let mut services = vec![format!("{}-peers", self.cluster), self.subdomain.clone()];
         services.dedup();
@@ -170,7 +174,7 @@ mod tests {
     use crate::pod::environment::tests::read;
 
     #[test]
-    fn joining_member_uses_dns_names_and_both_services() {
+    fn joining_member_uses_dns_names_and_joins_through_the_peers_service_then_its_own() {
         let config = read(&[]).unwrap().config(false, PasswordFiles::default());
         config.check().unwrap();
         assert_eq!(config.own_info().database_address, "db-2.db-nodes.shop.svc:5432");
@@ -186,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_agent_listens_on_all_addresses_of_its_family() {
+    fn agent_listens_on_the_wildcard_address_of_the_pods_ip_family() {
         assert_eq!(read(&[]).unwrap().config(false, PasswordFiles::default()).listen.host.to_string(), "0.0.0.0");
         let dual = read(&[("POD_IPS", "10.1.2.3,fd00::3")]).unwrap();
         assert_eq!(dual.pod.addresses.len(), 2);

@@ -77,7 +77,7 @@ impl EnvReader<'_> {
         address.ok()
     }
 
-    /// `db-2` is the third pod of `db`.
+    /// Parses the StatefulSet ordinal from a pod's name: 2 for `db-2`.
     pub(super) fn ordinal(&mut self, pod: &str) -> u64 {
         let ordinal = pod.rsplit_once('-').and_then(|(_, number)| number.parse().ok());
         ordinal.unwrap_or_else(|| {

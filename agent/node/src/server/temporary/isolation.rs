@@ -31,7 +31,8 @@ const KEY_SERVICES: [&str; 7] = [
     "keyring_okv",
     "keyring_vault",
 ];
-/// A promoted copy must not archive WAL, consume subscriptions or run jobs. Its shared memory files stay in its own directory.
+/// Parameters forced on a temporary PostgreSQL server. Even when promoted, it must not archive WAL, consume subscriptions or run
+/// `pg_cron` jobs. Its shared memory files stay in its own data directory.
 const POSTGRES_OVERRIDES: [&str; 4] =
     ["archive_mode=off", "max_logical_replication_workers=0", "cron.launch_active_jobs=off", "dynamic_shared_memory_type=mmap"];
 
@@ -46,7 +47,7 @@ pub(super) struct IsolatedHost {
 pub(super) struct Isolation {
     engine: EngineKind,
     data_dir: PathBuf,
-    /// The copy will become this member's data, so it may write to the targets of its links.
+    /// Whether the server may write through links that lead out of `data_dir`. True if the copy will become this member's data.
     allows_external_links: bool,
     sandbox: Sandbox,
 }
