@@ -7,13 +7,15 @@ use regent_archive::Error as ArchiveError;
 use regent_core::Reason;
 use regent_node::config::ConfigError;
 
-/// The message with its code: the one it already carries, else that of a typed cause, else `fallback`.
+/// Formats `error` with a reason code. A code that is already in the message is kept. Otherwise the code comes from the first
+/// recognized error in the chain of causes, or is `fallback` if there is none.
 pub(crate) fn message_with_reason(error: &anyhow::Error, fallback: Reason) -> String {
     let message = format!("{error:#}");
     if Reason::of(&message).is_some() {
         return message;
     }
-    // The agent and the controller report only the last line, so the code must not get a line of its own.
+    // Trim a trailing newline, so that the code stays on the message's last line. The agent and the controller report only the
+    // last line of a failed command's output.
     error.chain().find_map(reason_of).unwrap_or(fallback).tag(message.trim_end())
 }
 

@@ -358,8 +358,8 @@ fn run_agent(args: &AgentArgs, children: &Children) -> anyhow::Result<()> {
     let config = if args.kubernetes { None } else { Some(load_config(args)?) };
     let logs = logs::start(args.log_format);
     regent_consensus::tls::install_provider();
-    // Decisions, SQL and RPC are short, so they share one thread, and an idle agent wakes no other. Client traffic has its own
-    // threads, so that it never delays a lease renewal.
+    // The agent's decisions, SQL queries and RPCs are short tasks, so they share one thread. An idle agent then wakes only that
+    // thread. Client traffic has its own threads, so that it never delays a lease renewal.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let traffic = tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("router").enable_all().build()?;
     runtime.block_on(async {
@@ -463,7 +463,8 @@ fn check_agent(config: &config::Config) -> anyhow::Result<()> {
 fn check(path: &std::path::Path) -> anyhow::Result<()> {
     let config = config::Config::load_for_backups(path)?;
     check_agent(&config)?;
-    // Skip the repository on a plain witness, which uses only the backup schedule and need not have the keys.
+    // Skip the backup repository on a witness without a `database` section. Such a witness uses only the backup schedule, and
+    // need not have the repository's keys.
     if let Some(backup) = config.backup.as_ref().filter(|_| config.database.is_some()) {
         regent_archive::Repository::open(&backup.settings())?;
     }

@@ -34,7 +34,7 @@ const SOCKET: &str = "reload.sock";
 const CHECK_REQUEST: u8 = b'c';
 const RELOAD_REQUEST: u8 = b'r';
 const ACCEPTED: &str = "ok";
-/// Below systemd's default limit of 90 s.
+/// The timeout for the whole reload. It is shorter than the 90 s that systemd allows by default.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(80);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -109,17 +109,17 @@ async fn reload(args: &Args, config: &Config) -> anyhow::Result<&'static str> {
 }
 
 async fn connect(config: &Config) -> std::io::Result<UnixStream> {
-    // Root connects through a descriptor, because the agent's user owns the directory and could plant a symlink. The descriptor's
-    // path also fits a socket address.
+    // Root connects through a file descriptor, because the agent's user owns the directory and could plant a symlink. The
+    // descriptor's path in `/proc` is also short enough for a socket address.
     if fs::is_root() {
         return UnixStream::connect(&fs::pin(config.directory.join(SOCKET))?).await;
     }
     let directory = File::open(&config.directory)?;
-    UnixStream::connect(socket_in(&directory)).await
+    UnixStream::connect(short_socket_path(&directory)).await
 }
 
 /// The socket's path through `/proc/self/fd`, because the real path may exceed the 108 bytes of a socket address.
-fn socket_in(directory: &File) -> String {
+fn short_socket_path(directory: &File) -> String {
     format!("/proc/self/fd/{}/{SOCKET}", directory.as_raw_fd())
 }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// The agent's loops wake at multiples of the first of these that is no longer than their period.
+/// The tick lengths, longest first. A periodic task uses the longest tick that fits in its period, and wakes at a multiple of
+/// that tick.
 const TICKS: [Duration; 3] = [Duration::from_secs(1), Duration::from_millis(500), Duration::from_millis(100)];
 
 /// An instant at which all ticks coincide.

@@ -39,7 +39,7 @@ pub(crate) fn dry_run(plan: &Plan, old: &Instance, options: &AdoptOptions) -> an
 }
 
 pub(crate) fn run(plan: &Plan, old: &Instance, options: &AdoptOptions, lock: &File) -> anyhow::Result<()> {
-    // The child inherits the lock, because it continues if this process is killed.
+    // Pass the setup lock to `regent adopt` as its stdin, because that process keeps running if this one is killed.
     execute(command(Path::new(CONFIG), old, options)?.stdin(lock.try_clone()?), false)?;
     apply::disable(old)?;
     // Rewrite the files with the right group, because the agent cannot yet read those that the adoption added.

@@ -163,7 +163,8 @@ pub(crate) fn certificates(id: MemberId) -> anyhow::Result<Vec<File>> {
     ["ca.pem".to_owned(), format!("{id}.pem"), format!("{id}.key")].into_iter().map(copy).collect()
 }
 
-/// The files in `/etc/regent` that `config` names. The archiver gets no API token.
+/// Reads the files in `/etc/regent` that `config` names, and decides which group may read each. The archiver may not read the
+/// files for API tokens and notifications.
 pub(crate) fn shared_files(config: &str, witness: bool) -> anyhow::Result<Vec<File>> {
     let for_archiver = config_text::without_keys(config, &["token_file", "named_tokens_file", "notifications"]);
     let for_archiver = config_text::named_files(&for_archiver, witness)?;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{TLS_DIR, apply, protocol};
 
-/// The view of the first member that knows a Raft leader.
+/// Asks the members in turn for the cluster's status, and returns the first reply that names a Raft leader.
 pub(crate) async fn view(config: &Config) -> anyhow::Result<ClusterView> {
     let mut roots = rustls::RootCertStore::empty();
     for ca in regent_certs::parse_cas(&apply::read(format!("{TLS_DIR}/ca.pem"))?)? {

@@ -1,4 +1,5 @@
-//! Renders `regent.yaml`. A new member inherits the first host's file as text, with later additions such as `backup` and comments.
+//! Renders `regent.yaml`. A new member's file is made by editing the text of the first host's file. It therefore keeps what the
+//! operator has added there, such as comments or a `backup` section.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -42,7 +43,7 @@ pub(crate) struct NewCluster<'a> {
 }
 
 impl Peer {
-    /// All members use the same ports.
+    /// Builds the entry for the member at `address`. The ports come from `template`, because all members use the same ports.
     pub(crate) fn new(id: MemberId, address: IpAddr, witness: bool, template: &Config) -> Self {
         let with_port = |port| SocketAddr::new(address, port).to_string();
         let database = if witness { String::new() } else { with_port(template.server_ports()[0]) };

@@ -76,7 +76,7 @@ pub(crate) fn require_empty(directory: impl AsRef<Path>, remedy: &str) -> anyhow
 /// The host's memory, or the limit of its container.
 pub(crate) fn memory_mb() -> u64 {
     let system = rustix::system::sysinfo();
-    // This command runs in a login session, whose limits will not apply to the service.
+    // Read the cgroup limit of PID 1. This command runs in a login session, whose limits will not apply to the service.
     let limit = cgroup::memory_limit(&cgroup::of_init());
     (system.totalram * u64::from(system.mem_unit)).min(limit.unwrap_or(u64::MAX)) >> 20
 }
@@ -101,7 +101,7 @@ fn choose_address(mut found: Vec<(IpAddr, String)>) -> anyhow::Result<IpAddr> {
     }
 }
 
-/// Proves that the port is free. While the listener exists, another host can test the firewall.
+/// Listens on the port, which proves that it is free. While the listener exists, another host can connect to test the firewall.
 pub(crate) fn listen(address: IpAddr, port: u16) -> anyhow::Result<TcpListener> {
     match TcpListener::bind((address, port)) {
         Ok(listener) if !address.is_unspecified() => Ok(listener),

@@ -118,7 +118,8 @@ fn initial_files(settings: Option<String>) -> Vec<File> {
     files
 }
 
-/// A repeated command must not report success for a cluster that differs from the requested one.
+/// Fails if a flag contradicts `config`. A repeated `regent init` must not report success for a cluster that differs from the
+/// requested one.
 fn require_unchanged(args: &Args, config: &Config) -> anyhow::Result<()> {
     let data_dir = config.database.as_ref().map(|database| &database.data_dir);
     crate::require_unchanged(&[

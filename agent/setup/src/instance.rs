@@ -24,7 +24,7 @@ pub(crate) struct Instance {
 }
 
 impl Instance {
-    /// Debian starts PostgreSQL according to this file, even if the unit is disabled.
+    /// The path of this instance's `start.conf`. Debian starts PostgreSQL according to that file, even if the unit is disabled.
     pub(crate) fn start_conf(&self) -> Option<PathBuf> {
         let (version, name) = self.unit.as_ref()?.strip_prefix("postgresql@")?.strip_suffix(".service")?.split_once('-')?;
         Some(format!("/etc/postgresql/{version}/{name}/start.conf").into())
@@ -81,7 +81,8 @@ fn packaged_units(directory: &Path) -> Vec<String> {
     }
 }
 
-/// Checks only file names, because the server may be stopped or have an unknown password.
+/// Whether a user has created a database or a table in `directory`. Checks only file names, because the server may be stopped or
+/// have an unknown password.
 fn has_data(engine: EngineKind, directory: &Path) -> anyhow::Result<bool> {
     let root = glob::Pattern::escape(&directory.to_string_lossy());
     let patterns: &[&str] = if engine == EngineKind::Postgres { &["base/*", "base/*/*", "pg_tblspc/*"] } else { &["*"] };

@@ -146,7 +146,8 @@ fn inspect(options: &Options, candidate: Candidate, cluster: &Description) -> an
     Ok((Machine { address, server: Some(server), cache_mb }, instances))
 }
 
-/// Starts the member. Returns false, with the services stopped, if the cluster has skipped its ID.
+/// Starts the member and waits for its admission. If the cluster has admitted a higher member ID first, the planned ID is no
+/// longer usable. This function then stops the services and returns false.
 async fn start_member(plan: &Plan, timeout: Duration) -> anyhow::Result<bool> {
     apply::prepare(plan)?;
     apply::start(plan)?;

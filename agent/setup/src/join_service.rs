@@ -79,7 +79,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     })
 }
 
-/// A connection can be evicted until it has presented the token, so unauthenticated peers cannot keep a host from joining.
+/// Accepts and serves connections. A connection can be evicted until it has presented the token, so unauthenticated peers cannot
+/// keep a host from joining.
 async fn accept(args: &Args, acceptor: &TlsAcceptor, listener: &TcpListener) {
     let limiter = Limiter::new(Limits { all: MAX_CONNECTIONS, each: MAX_CONNECTIONS, yields: Eviction::Oldest });
     let connections = stream::poll_fn(|context| listener.poll_accept(context).map(Some));
@@ -159,7 +160,8 @@ async fn describe(view: &ClusterView) -> anyhow::Result<Description> {
     Ok(Description { config: apply::read(CONFIG)?, server_version, members: members(view), next_id: view.next_id, endpoints })
 }
 
-/// Not `async`, so that two admissions never interleave.
+/// Gives the candidate a member ID, a certificate and the shared files. Returns `None` while another host is joining. This
+/// function is not `async`, so that two admissions never interleave.
 fn admit(config: &Config, view: &ClusterView, candidate: Candidate) -> anyhow::Result<Option<Grant>> {
     let Some(id) = next_id(view.next_id, last_issued()) else { return Ok(None) };
     let (text, others) = (apply::read(CONFIG)?, members(view));
@@ -186,7 +188,8 @@ fn last_issued() -> Option<(MemberId, Duration)> {
     host::glob_paths(&format!("{CA_DIR}/m*.pem")).filter_map(|path| inspect(&path)).max()
 }
 
-/// The cluster admits IDs only in ascending order, so hosts join one at a time. No ID is issued twice.
+/// The member ID for a joining host, or `None` while the last issued ID is still reserved for another host. The cluster admits
+/// IDs only in ascending order, so hosts join one at a time. No ID is issued twice.
 fn next_id(cluster_next: MemberId, last_issued: Option<(MemberId, Duration)>) -> Option<MemberId> {
     match last_issued {
         Some((pending, age)) if pending >= cluster_next => (age >= ID_RESERVATION_TIMEOUT).then_some(MemberId(pending.0 + 1)),

@@ -37,7 +37,8 @@ const CONFIG: &str = "/etc/regent/regent.yaml";
 const CTL_CONFIG: &str = "/etc/regent/ctl.yaml";
 const TLS_DIR: &str = "/etc/regent/tls";
 const CLIENT_RULES: &str = "/etc/regent/client-rules.conf";
-/// Not in `/etc/regent`, which operators make readable for the agent's group and copy between hosts.
+/// Holds the CA's private key. It is outside `/etc/regent`, because operators make that directory readable for the agent's group
+/// and copy it between hosts.
 const CA_DIR: &str = "/var/lib/regent/ca";
 const AGENT_DIR: &str = "/var/lib/regent/agent";
 const DATA_DIR: &str = "/var/lib/regent/db/data";

@@ -50,7 +50,8 @@ impl File {
 }
 
 impl Plan {
-    /// The caller adds passwords and certificates. `others` are the existing members.
+    /// Plans the configuration files and services of member `id`. `others` are the existing members. `regent init` and
+    /// `regent join` add the passwords and certificates later.
     pub(crate) fn new(template: &str, id: MemberId, machine: &Machine, others: &[Peer]) -> anyhow::Result<Self> {
         let base = config_text::parse(template)?;
         let members = with_member(others, Peer::new(id, machine.address, machine.server.is_none(), &base));

@@ -79,7 +79,7 @@ pub(crate) struct Grant {
     pub(crate) files: Vec<File>,
 }
 
-/// A client of a join service whose CA matches the token's pin.
+/// A client of the join service. It trusts only the CA certificate whose SHA-256 hash is in the join token.
 pub(crate) struct Client<'a> {
     address: &'a str,
     token: &'a Token,

@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail, ensure};
 use regent_node::config::Config;
 use regent_sys::fs::{self, Permissions};
 
-use super::{ACCEPTED, POLL_INTERVAL, RELOAD_REQUEST, SOCKET, immutable_settings, ports, socket_in};
+use super::{ACCEPTED, POLL_INTERVAL, RELOAD_REQUEST, SOCKET, immutable_settings, ports, short_socket_path};
 use crate::children::Children;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ pub(crate) fn listen(config: &Config, path: &Path, children: &Children) {
 fn bind(directory: &Path) -> io::Result<UnixListener> {
     fs::create_dir_all(directory)?;
     let handle = fs::open(directory)?;
-    let socket = socket_in(&handle);
+    let socket = short_socket_path(&handle);
     // A second agent that was started by mistake leaves the first one's socket alone.
     if UnixStream::connect(&socket).is_err() {
         let _absent = fs::remove_file(&socket);

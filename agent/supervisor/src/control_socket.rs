@@ -163,7 +163,7 @@ impl ControlSocket {
         if peer.uid() != wanted && !allowed_by_file_mode {
             return Some(format!("rejected a process of user {}", peer.uid()));
         }
-        // A process in another PID namespace has no pid here.
+        // The kernel reports pid 0 for a peer outside this PID namespace. The server cannot have started such a process.
         let is_descendant = peer.pid() > 0 && (self.own_namespace || proc_fs::is_descendant(peer.pid(), std::process::id()));
         is_descendant.then(|| format!("rejected process {}, which the server started", peer.pid()))
     }

@@ -24,7 +24,7 @@ pub(crate) fn is_saturated(server: Pid) -> bool {
     }
     let threshold = (RUNNABLE_PER_CPU * std::thread::available_parallelism().map_or(1, usize::from)).max(MIN_RUNNABLE);
     let states = tasks(server).filter_map(|task| fs::read_to_string(task.join("stat")).ok());
-    // The command name may contain spaces and parentheses.
+    // The task's state follows the command name. That name may contain spaces and parentheses, so split at the last ") ".
     let is_runnable = |stat: &String| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('R'));
     states.filter(is_runnable).take(threshold).count() == threshold
 }

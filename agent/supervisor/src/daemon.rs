@@ -272,7 +272,8 @@ impl Daemon {
         }
     }
 
-    /// SIGTERM or SIGINT requests a switchover. It is never forwarded to the server.
+    /// Handles SIGTERM or SIGINT by asking the agent to switch over. Exits instead if nothing runs, if no agent is connected, or
+    /// if the signal is repeated after [`SHUTDOWN_GRACE`]. The signal is never forwarded to the server.
     fn on_signal(&mut self) {
         let first = *self.shutdown_requested_at.get_or_insert_with(Instant::now);
         if self.is_idle() && self.job.is_none() {
@@ -306,7 +307,8 @@ impl Daemon {
         }
     }
 
-    /// A connection that presents the token comes from the agent, so it replaces the agent's current connection.
+    /// Checks the first request of each unauthenticated connection. A connection that presents the token comes from the agent, so
+    /// it replaces the agent's current connection.
     fn authenticate_pending(&mut self) {
         for slot in 0..UNAUTHENTICATED_MAX {
             let Some(mut client) = self.unauthenticated[slot].take() else { continue };

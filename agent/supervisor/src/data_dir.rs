@@ -96,7 +96,7 @@ pub(crate) fn exists(path: &Path) -> Result<bool, Error> {
     }
 }
 
-/// Never follows a symbolic link out of the tree (`remove_dir_all` promises that).
+/// Removes a directory tree if it exists. Never follows a symbolic link out of the tree (`remove_dir_all` promises that).
 pub(crate) fn remove_tree(path: &Path) -> Result<(), Error> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::path("remove", path)(error)),

@@ -182,7 +182,8 @@ fn write_list(data: &Path, list: &[ExternalDir]) -> Result<(), Error> {
     write_durably(&staged_list_file(data), &text, None)
 }
 
-/// The server's user can replace the list file, so its paths are untrusted and are checked like symbolic link targets.
+/// Reads a list of external directories that [`write_list`] saved. The server's user can replace that file, so its paths are
+/// untrusted and are checked like symbolic link targets.
 fn read_list(file: &Path) -> Result<Vec<ExternalDir>, Error> {
     let text = match fs::read(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),

@@ -106,7 +106,8 @@ pub(crate) fn repair_wal(options: &Options) -> Result<RpcReply, Error> {
     Ok(RpcReply::Mended { parts })
 }
 
-/// Writes placeholder history files up to timeline `next`, and excludes `unarchived` from archiving. See [`crate::timelines`].
+/// Writes placeholder history files, so that PostgreSQL's next promotion creates timeline `next`. Also excludes the WAL files in
+/// `unarchived` from archiving. See [`crate::timelines`].
 pub(crate) fn skip_timelines(options: &Options, next: u32, archive: bool, unarchived: &[String]) -> Result<RpcReply, Error> {
     crate::timelines::skip_archiving(&wal_dir(options), unarchived)?;
     let parts = crate::timelines::skip_to(&wal_dir(options), next, archive)?;

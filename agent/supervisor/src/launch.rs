@@ -31,7 +31,7 @@ pub(crate) struct LaunchSpec {
     pub(crate) account: Option<Account>,
     /// The supervisor's pid. If this process has another parent, the supervisor has died.
     pub(crate) parent: u32,
-    /// What the supervisor's `oom_score_adj` was before it protected itself.
+    /// The `oom_score_adj` for the program: the supervisor's value from before it exempted itself from the OOM killer.
     pub(crate) oom_score_adj: Option<i32>,
     pub(crate) cwd: PathBuf,
     /// A file or FIFO in the run directory.
@@ -134,7 +134,8 @@ fn exec_spec(spec: &LaunchSpec, more_args: &[OsString]) -> Result<std::convert::
     Err(Error::path("run", &spec.program)(command.exec()))
 }
 
-/// Sets the groups first, because only root can change them. These calls are per thread, but the process has only one thread.
+/// Switches to the user and groups of `account`. Sets the groups first, because only root can change them. These system calls
+/// affect only the calling thread, but the process has no other.
 fn drop_privileges(account: &Account) -> rustix::io::Result<()> {
     let groups: Vec<_> = account.groups.iter().copied().map(rustix::fs::Gid::from_raw).collect();
     rustix::thread::set_thread_groups(&groups)?;
@@ -142,7 +143,8 @@ fn drop_privileges(account: &Account) -> rustix::io::Result<()> {
     rustix::thread::set_thread_res_uid(account.uid(), account.uid(), account.uid())
 }
 
-/// The server's user owns the run directory, so its symbolic links must not be followed with the supervisor's privileges.
+/// Opens a file or FIFO in the run directory. The server's user owns that directory, so a symbolic link there must not be
+/// followed with the supervisor's privileges.
 fn open(path: &Path, options: &mut OpenOptions) -> Result<File, Error> {
     options.allow_fifo().mode(0o600).custom_flags(crate::files::no_follow()).open(path).map_err(Error::path("open", path))
 }

@@ -64,7 +64,8 @@ fn is_leftover(pid: Pid, options: &Options, marker: &str, dirs: &[DirectoryId]) 
     in_data_dir && is_server(pid, options)
 }
 
-/// Checks the executable or, for a script, the first two arguments.
+/// Whether the process runs a database server or the supervised program. Checks the name of its executable. Also checks the first
+/// two words of its command line, because the program may be a script.
 fn is_server(pid: Pid, options: &Options) -> bool {
     let program = options.command.first().map(Path::new).and_then(Path::file_name).unwrap_or_default().as_bytes();
     let is_known = |name: &[u8]| name == program || SERVER_BINARIES.iter().any(|server| server.as_bytes() == name);
@@ -87,7 +88,8 @@ fn program_names(command: &[u8]) -> impl Iterator<Item = &[u8]> {
     program.into_iter().chain(script).filter_map(|path| path.rsplit(|byte| *byte == b'/').next())
 }
 
-/// Repeats `check` after opening the pidfd, because the pid may have been reused.
+/// Kills the process and waits until `deadline` for it to exit. The pid may have been reused, so `check` must confirm that the
+/// process is still a leftover after its pidfd is opened.
 fn kill_and_wait(pid: Pid, deadline: Instant, check: impl Fn(Pid) -> bool) -> Result<(), Error> {
     let Ok(pidfd) = rustix::process::pidfd_open(pid, PidfdFlags::empty()) else { return Ok(()) };
     if !check(pid) {

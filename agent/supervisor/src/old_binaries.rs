@@ -1,5 +1,5 @@
-//! Binaries of an older server version that were copied into the pod. They run a data directory that the image's server cannot
-//! read, until the data are upgraded.
+//! Binaries of an older PostgreSQL major version that were copied into the pod. The image's newer server cannot read the old data
+//! directory, so the supervisor runs these binaries until the data are upgraded.
 //!
 //! ```text
 //!   /regent-older/version   17: compared with the data's PG_VERSION

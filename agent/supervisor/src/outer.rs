@@ -76,7 +76,7 @@ pub(crate) fn inner_main(args: &[OsString]) -> ExitCode {
     prepare().and_then(daemon::run).unwrap_or_else(print_error)
 }
 
-/// `regent supervise-trial`.
+/// `regent supervise-trial`: exits with success if this user can create a user namespace and a PID namespace.
 pub(crate) fn test_user_namespace() -> ExitCode {
     confine::unshare_as_user().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
@@ -100,7 +100,8 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
     }
     // An unprivileged user namespace maps no other uid, so the agent could not be identified. Use no namespace then.
     let no_namespace = agent.is_some() && !rustix::process::geteuid().is_root();
-    // A supervisor with a parent-death signal runs a temporary server, whose directory is private, so skip the warning.
+    // Warn if the server's user could replace the control socket. Skip the warning for a temporary server, whose directory is
+    // private. The supervisor of a temporary server is recognized by its parent-death signal.
     let is_temporary = rustix::process::parent_process_death_signal().is_ok_and(|signal| signal.is_some());
     if let Some(dir) =
         account.as_ref().filter(|_| !is_temporary).and_then(|server| control_socket::insecure_dir(&options.socket, server))
@@ -233,7 +234,7 @@ pub(crate) fn take_signal(signals: &mut UnixStream) -> bool {
     any
 }
 
-/// For the inner process, whose standard output is a pipe that breaks when the outer process dies.
+/// Whether the outer process has died. Valid only in the inner process, whose standard output is a pipe to the outer one.
 pub(crate) fn is_outer_process_dead() -> bool {
     let stdout = std::io::stdout();
     let mut fds = [PollFd::from_borrowed_fd(stdout.as_fd(), PollFlags::empty())];

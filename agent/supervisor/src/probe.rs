@@ -26,9 +26,9 @@ pub(crate) enum ProbeTask {
     Disk,
     /// Checks or writes the file that names the data's cluster. See [`data_dir::claim_data_dir`].
     ClusterMarker { cluster: String, proven: bool },
-    /// See [`crate::wal`].
+    /// Completes partly received WAL segments. See [`crate::wal`].
     RepairWal,
-    /// See [`crate::timelines`].
+    /// Makes PostgreSQL's next promotion create timeline `next`. See [`crate::timelines`].
     SkipTimelines { next: u32, archive: bool, skip_archiving: Vec<String> },
     /// See [`files::write_all`].
     WriteFiles(Vec<FileContent>),

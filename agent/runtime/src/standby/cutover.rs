@@ -56,8 +56,9 @@ impl Standby {
             return None;
         }
         let state = self.shared.state();
-        // Refuse if this cluster has handed its writes over to the other site, but has not seen that site accept writes yet. The
-        // fence left by a failed attempt now could not be told from that site's earlier fence.
+        // Refuse if this cluster has handed its writes over to the other site, but has not seen that site accept writes yet. That
+        // site may still have its earlier fence. If this attempt failed, the agent could not tell which of the two fences it
+        // sees.
         if standby::unconfirmed_hand_over(&state).is_some() {
             let reason =
                 "the Raft leader of the other site has not reported a writable primary yet: try again shortly".to_owned();

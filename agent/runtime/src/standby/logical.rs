@@ -22,7 +22,7 @@ use crate::shared::Shared;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// Idle unless `source.logical` is set.
+/// The state that the migration task shares with the rest of the agent. The task runs only if `source.logical` is set.
 #[derive(Default)]
 pub(crate) struct MigrationHandle {
     /// Locked during a round and during a cutover.
@@ -35,8 +35,8 @@ pub(crate) struct MigrationHandle {
     cutover_pending: watch::Sender<bool>,
 }
 
-/// Starts the migration task. A missing `source` file only causes a warning: it may be removed long after the cutover, and that
-/// must not stop the database.
+/// Starts the migration task. If a file that the `source` section names is missing, this only sets a warning. The operator may
+/// remove such a file long after the cutover, and that must not stop the database.
 pub(crate) fn spawn(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, move_in: &MoveIn) {
     let source = match move_in.trust_anchors().and_then(|_| move_in.endpoint()) {
         Ok(source) => source,

@@ -35,7 +35,8 @@ impl Permit for EpochPermit<'_> {
 impl Permit for PrimaryPermit<'_> {
     async fn is_still_valid(&self) -> bool {
         let consensus = self.0.consensus();
-        // Propose a no-op as the check: this member already serves, and the command succeeds only while it is the primary.
+        // Ask the majority by proposing `Serving`, which succeeds only while this member is the primary. The command changes
+        // nothing, because this member already serves.
         let command = Command::Serving { member: self.0.me, epoch: self.1, phases_ms: Default::default() };
         let proposed = consensus.propose(command, PROPOSE_TIMEOUT).await;
         proposed.is_ok_and(|applied| applied.is_done()) && consensus.state().borrow().state.is_source_lost()

@@ -21,7 +21,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before another attempt to grant the members access.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The accounts for cloning may not exist on the source yet, and cannot be created while it is fenced.
+/// The status message if the operator has fenced the source before any member cloned it. The accounts for cloning may not exist
+/// on the source yet, and cannot be created while it is fenced.
 const FENCED_TOO_EARLY: &str = "it was fenced before a member had cloned it: unfence it until all members replicate";
 
 /// Whether a member has cloned the source, as far as the leader knows. A starting server counts.
@@ -30,7 +31,8 @@ fn is_cloned(view: &ClusterView) -> bool {
     view.members.iter().any(|member| !member.id.is_source() && has_data(member))
 }
 
-/// Finds a member ID that both sites use. That loses data: MariaDB skips events with its own server ID, yet advances its position.
+/// Finds a member ID that both MariaDB sites use. A shared ID loses data: MariaDB skips replicated events that have its own
+/// server ID, but still advances its position.
 fn duplicate_id(state: &ClusterState, remote: &ClusterView) -> Option<MemberId> {
     let is_remote = |id: MemberId| remote.members.iter().any(|other| other.id == id && other.role != Role::Witness);
     let mut local_ids = state.databases().map(|(id, _)| id).filter(|_| remote.engine == Some(EngineKind::Mariadb));
@@ -149,7 +151,8 @@ impl Standby {
             let preflight = source.run_preflight(&ids).await.map_err(|error| error.to_string())?;
             let refusals: Vec<String> =
                 preflight.findings.iter().filter(|finding| finding.refuses).map(Finding::to_string).collect();
-            // Members that already have the other site's data keep replicating, whatever users have created there since.
+            // A failed check only causes a warning once this site has the other site's data. Objects that users have created
+            // there since may prevent a new clone, but must not stop replication.
             let has_data = self.site().is_some_and(|(external, _)| external.lineage().is_some());
             if has_data && !refusals.is_empty() {
                 tracing::warn!(refusals = refusals.join(". "), "No member would be able to clone from the other site");

@@ -34,8 +34,9 @@ struct EventClassifier<'a> {
     last_sequence: u64,
 }
 
-/// Removes the transactions that the successor lacks and InnoDB has only prepared, and returns their number. `None`: there are
-/// candidates, but [`FormerPrimary::committed`] is needed to decide.
+/// Removes the transactions that the new primary (the successor) lacks and that InnoDB has only prepared. Returns their number.
+/// Returns `None` and changes nothing if the decision needs InnoDB's last commit position, but [`FormerPrimary::committed`] is
+/// not set.
 pub fn truncate_prepared(data_dir: &Path, former_primary: &FormerPrimary) -> Result<Option<u64>, Error> {
     if read(&data_dir.join(START_MARKER))? == newest_binlog(data_dir)? {
         return Ok(Some(0));
@@ -85,7 +86,8 @@ impl EventClassifier<'_> {
         Action::Remove
     }
 
-    /// Looks for the `.ibd` file of the table or of a partition. One transaction may have changed tables of several engines.
+    /// Returns `Some` if the table in a `TABLE_MAP` event uses InnoDB, which shows in an `.ibd` file of the table or of a
+    /// partition. Each table is checked, because one transaction may have changed tables of several storage engines.
     fn is_innodb(&self, body: &[u8]) -> Option<()> {
         let (database, rest) = plain_name(body.get(8..)?)?;
         let (table, _) = plain_name(rest)?;

@@ -17,7 +17,7 @@ const UNSUPPORTED_GTIDS: [u8; 2] = [34, 42];
 /// The (first, last) sequence numbers of each server UUID.
 struct GtidRanges(BTreeMap<String, Vec<(u64, u64)>>);
 
-/// Removes the transactions that are not in the successor's `gtids`, and returns their number.
+/// Removes the transactions that are not in `gtids`, the GTID set of the new primary (the successor). Returns their number.
 pub fn truncate(data_dir: &Path, gtids: &str) -> Result<u64, Error> {
     let gtids = GtidRanges::parse(gtids);
     // A member that has none of this server's transactions cannot be its successor.

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_process_is_dying() {
+    fn killed_process_is_detected_as_dying_before_it_is_reaped() {
         let mut child = Command::new("sleep").arg("100").spawn().unwrap();
         let process = Pid::from_child(&child);
         assert!(Canary::of(process).is_none(), "a single-threaded process has no canary");

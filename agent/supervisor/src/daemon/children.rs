@@ -161,7 +161,8 @@ impl Daemon {
         Ok(Spawned { pid: Pid::from_child(&child), output })
     }
 
-    /// Enables early crash detection for a server with a lease, because each millisecond of its exit is downtime.
+    /// Enables early crash detection for a server with a lease. The time that a crashed primary takes to exit would otherwise add
+    /// to the downtime.
     pub(super) fn ensure_canary(&mut self) {
         let Some(server) = self.server.as_mut().filter(|server| server.exit.is_none() && server.canary.is_none()) else { return };
         if server.canary_tries < CANARY_TRIES {
@@ -170,7 +171,7 @@ impl Daemon {
         }
     }
 
-    /// Reports once that the server is dying.
+    /// If a watched thread has exited and the whole server is about to exit, tells the agent once.
     pub(super) fn watch_canary(&mut self) {
         let Some(server) = self.server.as_mut().filter(|server| server.exit.is_none()) else { return };
         if server.canary.take_if(|canary| canary.is_dead()).is_none() || !canary::is_dying(server.pid) {

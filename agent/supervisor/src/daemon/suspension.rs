@@ -8,7 +8,8 @@ use crate::proc_fs;
 use crate::process_tree::KillScope;
 
 impl Daemon {
-    /// Only PID 1 can stop all processes atomically, and the verification reads `/proc`.
+    /// Whether the supervisor can suspend the server. It must be PID 1, to stop all processes atomically. It also needs the
+    /// `/proc` of its own PID namespace, to verify that they have stopped.
     pub(super) fn can_suspend(&self) -> bool {
         self.setup.kill_scope == KillScope::Namespace && proc_fs::is_own_namespace()
     }

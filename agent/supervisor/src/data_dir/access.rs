@@ -12,8 +12,8 @@ use crate::options::Options;
 /// Write access for the group, or any access for others.
 const FORBIDDEN_MODE_BITS: u32 = 0o027;
 
-/// Removes group write access and all access for others, with which PostgreSQL refuses to start. A volume's `fsGroup` causes such
-/// modes.
+/// Removes group write access and all access for others from the data directory. PostgreSQL refuses to start if either is
+/// granted. Kubernetes can leave such a mode when it applies a pod's `fsGroup` to the volume.
 pub(crate) fn restrict_mode(options: &Options) -> Result<(), Error> {
     let data = &options.data_dir;
     if !exists(data)? {

@@ -27,7 +27,8 @@ pub(crate) fn check_owner(options: &Options, start: &Start) -> Result<(), Error>
     start.cluster.as_deref().map_or(Ok(()), |cluster| claim_data_dir(options, None, cluster, false))
 }
 
-/// Writes the cluster marker if ownership is `proven`. Otherwise refuses data that are marked as another cluster's.
+/// Writes or checks the marker file that names the data's cluster. With `proven`, the server is known to be a replica or the
+/// primary of `cluster`, so the marker is written. Otherwise data that are marked as another cluster's are refused.
 pub(crate) fn claim_data_dir(options: &Options, account: Option<&Account>, cluster: &str, proven: bool) -> Result<(), Error> {
     let (data, file) = (&options.data_dir, options.data_dir.join(FILE));
     let marker = match cluster_marker::read(data) {
@@ -92,7 +93,7 @@ mod tests {
         assert_eq!(content(&options.data_dir), "data");
     }
 
-    /// Otherwise every later start would be refused.
+    /// If the other cluster's marker stayed, the supervisor would refuse every later start of the server.
     #[test]
     fn marker_of_another_cluster_is_removed_from_copied_or_rewound_data() {
         let (_dir, options) = data_dirs(&[("", "old"), (".new", "copy")], false);

@@ -5,8 +5,8 @@
 //!   data.new/pg_tblspc/16400 ─► <dir>/.regent-new  <dir>/.regent-new/PG_17_…    the copy's: the swap relinks it and moves it up
 //! ```
 //!
-//! A standby on the same machine as its donor would share the donor's tablespace directory. So before a tablespace is copied, the
-//! caller checks whether the donor sees the new directory.
+//! A replica on the same machine as its donor would share the donor's tablespace directory. So before a tablespace is copied, the
+//! agent checks whether the donor sees the replica's `.regent-new` directory.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

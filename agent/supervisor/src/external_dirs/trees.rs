@@ -10,7 +10,8 @@ use crate::account::Account;
 use crate::error::Error;
 use crate::files::{no_follow, remove, sync_dir};
 
-/// Uses hard links within one volume. Refuses anything other than regular files and directories.
+/// Copies a file or a directory tree, using hard links within one volume. Refuses anything other than regular files and
+/// directories.
 pub(super) fn copy(from: &Path, to: &Path, owner: &Account) -> Result<(), Error> {
     let meta = fs::symlink_metadata(from).map_err(Error::path("inspect", from))?;
     if meta.is_dir() {
@@ -41,7 +42,7 @@ pub(super) fn create_dir(path: &Path, owner: &Account) -> Result<(), Error> {
     fs::lchown(path, Some(owner.uid), Some(owner.gid)).map_err(Error::path("change the owner of", path))
 }
 
-/// Never follows a symbolic link.
+/// Removes a file or a directory tree if it exists. Never follows a symbolic link.
 pub(super) fn remove_any(path: &Path) -> Result<(), Error> {
     match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_dir() => fs::remove_dir_all(path).map_err(Error::path("remove", path)),

@@ -46,7 +46,7 @@ pub enum Job {
     Place {
         /// The external directories.
         homes: Vec<ExternalDir>,
-        /// A dry run, to fail before a clone that takes hours.
+        /// Only check the directories, so that a problem is found before a clone that may take hours.
         only_look: bool,
     },
     /// PostgreSQL: creates an empty [`crate::external_dirs::NEW`] in each tablespace, for a tool to copy into. [`Job::SwapIn`]
@@ -58,9 +58,9 @@ pub enum Job {
     /// Puts `<data>.new` in place of `<data>`, which becomes `<data>.old` (an older one is removed first). Refused while the
     /// server runs. Durable when done; safe to repeat.
     SwapIn,
-    /// Swaps in restored or pre-restore data from `<data>.life-<life>` or `<data>.restored`. `<data>` becomes
-    /// `<data>.life-<now>`. If neither source exists, replies [`super::RpcReply::Absent`] and changes nothing. Refused while the
-    /// server runs. Durable and idempotent.
+    /// Replaces the data directory to perform or undo an in-place restore. The new data come from `<data>.life-<life>` or
+    /// `<data>.restored`. `<data>` becomes `<data>.life-<now>`. If neither source exists, replies [`super::RpcReply::Absent`] and
+    /// changes nothing. Refused while the server runs. Durable and idempotent.
     TakeIn {
         /// The current data incarnation: a number that changes with each in-place restore.
         now: u64,

@@ -116,7 +116,8 @@ pub enum Expiry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StopMode {
-    /// SIGTERM. Never use it on MySQL or MariaDB while commits await a semi-sync ACK: they would return without one.
+    /// SIGTERM. Never use it on MySQL or MariaDB while commits await a semi-sync ACK. The server would report those commits as
+    /// successful, although no replica has acknowledged them.
     Term,
     /// SIGINT: PostgreSQL's fast stop.
     Fast,

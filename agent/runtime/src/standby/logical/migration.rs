@@ -26,8 +26,8 @@ pub(super) struct Migration {
     /// A copy job may be running in the supervisor.
     pub(super) is_copying: bool,
     copy_backoff: CopyBackoff,
-    /// The backoff for restarting subscriptions. It is separate from `copy_backoff`, so that a cutover that stopped them does not
-    /// delay the data comparison.
+    /// The backoff for restarting subscriptions. It is separate from `copy_backoff`, which also delays the data comparison.
+    /// Otherwise a cutover attempt that stopped the subscriptions would delay that comparison.
     resume_backoff: CopyBackoff,
     /// The progress of comparing each copied database with the source, since this member's promotion.
     compare_progress: BTreeMap<String, CompareProgress>,
@@ -77,7 +77,7 @@ impl Migration {
         }
     }
 
-    /// Another primary may have replaced the copies, so earlier comparisons and backoffs no longer apply.
+    /// Resets the comparison progress and the backoffs, because another primary may have copied the databases again.
     pub(super) fn reset_after_promotion(&mut self) {
         self.compare_progress.clear();
         (self.copy_backoff, self.resume_backoff) = Default::default();
@@ -87,7 +87,7 @@ impl Migration {
         format!("{}:{}", self.source.host, self.source.port)
     }
 
-    /// Returns the delay until the next round.
+    /// Does the next work that the stored migration stage requires. Returns the delay until the next round.
     pub(super) async fn run_round(&mut self, shared: &Shared) -> Result<Duration, EngineError> {
         let (logical, record) = self.claim_record(shared).await?;
         let Some(record) = record else { return self.begin(shared, &logical).await };
@@ -188,8 +188,8 @@ impl Migration {
     ) -> Result<Duration, EngineError> {
         let address = self.source_address();
         let report = |detail: &str| shared.migration.set_message(Some(format!("migrating from {address}, read-only: {detail}")));
-        // A cutover may interrupt this inspection to run its own, but not twice in a row, so that retries cannot starve the
-        // migration.
+        // A cutover request inspects both servers itself, so it may interrupt this inspection. It may do so only if the previous
+        // round left nothing to do, so that repeated requests cannot starve the migration.
         let (may_yield, mut cutover) = (std::mem::take(&mut self.is_ready), shared.migration.cutover_pending.subscribe());
         let state = tokio::select! {
             state = self.copy_state(shared, logical, record) => state?,
@@ -250,8 +250,8 @@ impl Migration {
         Ok(None)
     }
 
-    /// Copies, removes or abandons a database. The migration record lists it from before its first change until it is fully
-    /// removed.
+    /// Copies a database, drops its copy, or stops replicating it. The database is added to the migration record before anything
+    /// is changed, and stays there until it is fully removed.
     async fn run_step(
         &mut self,
         shared: &Shared,
