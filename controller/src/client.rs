@@ -43,7 +43,8 @@ pub async fn call<T>(action: impl Into<String>, request: impl Future<Output = ku
     }
 }
 
-/// Reads one object with a list request that filters by name. That needs no `get` permission, only what a watch already needs.
+/// Reads one object with a list request that filters by name. That needs no `get` permission, only the `list` permission that a
+/// watch already needs.
 pub(crate) async fn find<K>(client: &Client, namespace: &str, name: &str) -> Result<Option<K>, ApiError>
 where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug,
@@ -86,7 +87,7 @@ impl Clients {
         Self::new(Config::infer().await?)
     }
 
-    /// Fails if the certificates in `config` are unusable.
+    /// Creates both clients from `config`. Fails if its certificates are unusable.
     pub fn new(config: Config) -> anyhow::Result<Self> {
         let mut calls = config.clone();
         calls.connect_timeout = Some(Duration::from_secs(2));

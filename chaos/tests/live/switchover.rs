@@ -88,7 +88,7 @@ impl<'c> Clients<'c> {
             try_join_all(writers.into_iter().zip(1..).map(|(session, number)| write_until_error(session, number << 32)));
         let (acknowledged, ()) = tokio::try_join!(writers, switch_over(self.cluster, None))?;
 
-        let late = self.late_session().await;
+        let late = self.keep_connecting_to_former_primary().await;
         let after = Self::of(self.cluster).await?;
         ensure!(after.primary != self.primary, "the primary has not changed");
         ensure!(execute(&mut idle, "SELECT 1").await.is_err(), "a session outlived the demotion");
@@ -110,7 +110,7 @@ impl<'c> Clients<'c> {
 
     /// Keeps connecting to the former primary for two seconds, like a load balancer with a stale health check. Returns the last
     /// session.
-    async fn late_session(&self) -> Option<Session> {
+    async fn keep_connecting_to_former_primary(&self) -> Option<Session> {
         let (started, mut last) = (Instant::now(), None);
         while started.elapsed() < Duration::from_secs(2) {
             last = self.connect_and_execute(self.primary.database, "SELECT 1").await.ok().or(last);
@@ -124,7 +124,7 @@ async fn execute(session: &mut Session, sql: &str) -> Result<()> {
     Ok(timeout(QUERY_TIMEOUT, session.execute(sql.to_owned())).await??)
 }
 
-/// Returns the acknowledged ids.
+/// Inserts rows with consecutive IDs from `first` until an insert fails. Returns the IDs of the acknowledged rows.
 async fn write_until_error(mut session: Session, first: u64) -> Result<Vec<u64>> {
     let write = async {
         let mut id = first;

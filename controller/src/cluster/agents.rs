@@ -19,7 +19,7 @@ use super::trust::Trust;
 pub use crate::compat::cluster_agents::*;
 
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Just above the 10 s after which an agent gives up on a change that waits for replicas.
+/// The deadline of a POST request. It is just above the 10 s after which an agent gives up on a change that waits for replicas.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(11);
 
 #[derive(Debug, thiserror::Error)]
@@ -144,7 +144,8 @@ async fn send_json(
     }
 }
 
-/// Tries `tokens` in order and returns the first authenticated reply. If none works, a status request gets its redacted reply.
+/// Sends `request` with each of `tokens` in turn, and returns the first authenticated reply. If the agent accepts no token but
+/// sends a redacted reply, as it does for status requests, returns that reply.
 pub(crate) async fn send_with_tokens(
     (host, port): (IpAddr, u16),
     trust: &Trust,

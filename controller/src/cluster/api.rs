@@ -35,7 +35,8 @@ impl Objects {
         call(self.action("read", kind, name), self.api(kind).get_opt(name)).await
     }
 
-    /// Server-side apply: sets our fields and keeps the others. A conflict means that another manager claims one of ours.
+    /// Writes `object` with a server-side apply, which keeps the fields of other managers. If the API server refuses to set the
+    /// owner references, applies the object without them.
     pub async fn apply(&self, object: &Object) -> Result<DynamicObject, ApiError> {
         match self.apply_body(object, &object.body).await {
             Err(error) if error.is_owner_ref_denied() => self.apply_body(object, &object.orphan().body).await,
@@ -44,7 +45,7 @@ impl Objects {
     }
 
     async fn apply_body(&self, object: &Object, body: &Value) -> Result<DynamicObject, ApiError> {
-        // Forced: objects with our label are ours, whichever tool last wrote one of their fields.
+        // Force the apply: Regent manages the objects that have its label, even if another tool last wrote one of their fields.
         let params = PatchParams::apply(self.manager).force();
         let action = self.action("apply", object.kind, &object.name);
         call(action, self.api(object.kind).patch(&object.name, &params, &Patch::Apply(body))).await

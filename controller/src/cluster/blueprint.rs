@@ -63,7 +63,8 @@ pub struct Blueprint {
 pub const SHARED_ACCOUNT: &str = "default";
 
 impl Blueprint {
-    /// `None` if the StatefulSet does not enable injection, or runs a witness. Fails if the webhook would refuse its pods.
+    /// Derives the desired state from `set`. Returns `None` if the StatefulSet does not enable injection, or runs a witness.
+    /// Fails if the webhook would refuse its pods.
     pub fn of(set: &StatefulSet, images: &[KnownImage]) -> Result<Option<Self>, Refusal> {
         let (Some(spec), Some(name), Some(uid)) = (&set.spec, &set.metadata.name, &set.metadata.uid) else { return Ok(None) };
         let template = spec.template.metadata.clone().unwrap_or_default();
@@ -75,7 +76,8 @@ impl Blueprint {
         let annotations = template.annotations.unwrap_or_default();
         let claims = spec.volume_claim_templates.iter().flatten();
         let claims: Vec<String> = claims.filter_map(|claim| claim.metadata.name.clone()).collect();
-        // The platform may assign the pods' user. No object here depends on it, so a placeholder is enough.
+        // The template may lack `runAsUser`, because OpenShift assigns it when a pod is created. Give `Facts::of` a placeholder
+        // UID instead. None of the cluster's objects depends on the UID.
         let mut with_user = pod.clone();
         set_placeholder_uid(&mut with_user);
         let subject = Subject { owner: name, labels: &labels, annotations: &annotations, spec: &with_user, claims: &claims };
@@ -123,7 +125,7 @@ impl Blueprint {
     }
 }
 
-/// Rounds a percentage up, as Kubernetes does.
+/// The rolling update's `maxUnavailable` as a number of pods. Rounds a percentage up, as Kubernetes does.
 fn max_unavailable(set: &StatefulSet, replicas: i32) -> i32 {
     let strategy =
         set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref()?.rolling_update.as_ref()?.max_unavailable.clone());

@@ -29,11 +29,12 @@ use crate::client::{ApiError, call};
 use crate::events::Note;
 use crate::names;
 
-/// An idle cluster is polled, because no event reports that a replica has stopped streaming.
+/// The requeue delay when nothing is pending. Polling is needed because no event reports that a replica has stopped streaming.
 const IDLE_REQUEUE: Duration = Duration::from_secs(15);
-/// Used while members must be removed, or a replica may have stopped streaming.
+/// The requeue delay while a member must be removed, a pod's role is uncertain, or a deleted pod still runs the primary.
 const FAST_REQUEUE: Duration = Duration::from_secs(2);
-/// A pod younger than this is polled often: it probably starts to replicate soon, and Kubernetes has no event for that.
+/// `FAST_REQUEUE` applies while a pod younger than this has no role. Such a pod will probably start to replicate soon, and
+/// Kubernetes has no event for that.
 const NEW_POD_AGE: SignedDuration = SignedDuration::from_mins(2);
 const CONFLICT_REQUEUE: Duration = Duration::from_millis(300);
 /// How many agents are asked for the cluster view before the reconcile continues without one.
@@ -162,7 +163,7 @@ impl Reconciler {
         let pod = call(format!("read Pod {name}"), pods.get_opt(name)).await?;
         let superseded = superseded.then_some(Stale::Overtaken);
         let Some(reason) = superseded.or_else(|| stale_reason(slice, pod.as_ref())) else { return Ok(SliceOutcome::Unchanged) };
-        if matches!(reason, Stale::Gone | Stale::Replaced) && self.still_serves(slice, trust, name).await {
+        if matches!(reason, Stale::Gone | Stale::Replaced) && self.endpoint_is_still_primary(slice, trust, name).await {
             tracing::info!(cluster = %blueprint.cluster, pod = name, why = reason.as_str(), "endpoint kept: its server is still the primary");
             return Ok(SliceOutcome::StillServing);
         }
@@ -185,7 +186,7 @@ impl Reconciler {
 
     /// Asks the endpoint's agent whether it is still primary. A pod may keep running after it or its Node is force-deleted. Its
     /// endpoint must then stay, because its agent could no longer write it back into an emptied slice.
-    async fn still_serves(&self, slice: &EndpointSlice, trust: &Trust, name: &str) -> bool {
+    async fn endpoint_is_still_primary(&self, slice: &EndpointSlice, trust: &Trust, name: &str) -> bool {
         let address = slice.endpoints.first().and_then(|endpoint| endpoint.addresses.first());
         let Some(Ok(address)) = address.map(|address| address.parse::<IpAddr>()) else { return false };
         agents::is_primary(address, self.agent_port, trust, &slice.namespace().unwrap_or_default(), name).await
@@ -285,7 +286,7 @@ impl Reconciler {
         Ok(is_pending)
     }
 
-    /// Whether a witness is meant to run.
+    /// Whether the witness's StatefulSet exists and is not scaled to 0.
     pub(super) async fn wants_witness(&self, blueprint: &Blueprint) -> Result<bool, ApiError> {
         let objects = Objects::new(self.client.clone(), &blueprint.namespace);
         let set = objects.get(Kind::StatefulSet, &names::witness_set_name(&blueprint.owner.name)).await?;
@@ -314,7 +315,8 @@ impl Reconciler {
             Removal::Nobody => return false,
             Removal::Later(why) => {
                 tracing::info!(cluster = %blueprint.cluster, why, "member removal pending");
-                // Warn only after the grace period, within which a cluster with a quorum elects a new leader.
+                // Warn about a missing Raft leader only after the grace period. A cluster that has a quorum elects a new leader
+                // within that time.
                 if view.leader.is_none() && self.grace_periods.has_expired(&blueprint.owner.uid, Instant::now()) {
                     let text = "cannot remove members, because the others have no majority without them: restore the replica \
                         count, wait until `regentctl list` shows all members, and scale down again";

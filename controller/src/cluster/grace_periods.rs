@@ -1,11 +1,14 @@
-//! Grace period for replicas that are not streaming, which is normal for a moment when the primary changes. Updating the replica
+//! Grace periods that keep the controller from reacting to brief changes of state.
+//!
+//! A replica stops streaming for a moment when the primary changes, and keeps its role label meanwhile. Updating the replica
 //! Service at once would delay the primary Service's update by a second, because kube-proxy applies one change per second.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a replica that is not streaming keeps its role.
+/// How long a replica that is not streaming keeps its role label, and how long a cluster may lack a Raft leader without a
+/// warning.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 const ENTRY_TTL: Duration = Duration::from_secs(60);
 

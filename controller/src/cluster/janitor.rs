@@ -1,5 +1,5 @@
-//! Detects an EndpointSlice that points to a pod that is gone. It only empties the slice and keeps the epoch and holder (primary
-//! pod) annotations, so it never selects a primary.
+//! Detects an EndpointSlice that points to a pod that is gone. The controller only empties such a slice, and never selects a
+//! primary. The slice keeps its annotations: the epoch and the holder (the primary's pod).
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;

@@ -1,4 +1,5 @@
-//! Handles the deleted Secret of a bootstrapped cluster. It is not regenerated while a running pod has the last copy.
+//! Handles the deletion of a bootstrapped cluster's Secret. The controller does not regenerate the Secret while a pod has it
+//! mounted, because the user can still recover the passwords from that pod.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;

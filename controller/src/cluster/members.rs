@@ -187,7 +187,7 @@ impl View {
         self.members.iter().filter(|member| member.is_witness()).max_by_key(|member| member.id)
     }
 
-    /// Whether the database members, of which `desired` will remain, tolerate a failure without a witness.
+    /// Whether the cluster tolerates a failure without its witness. `desired` is the StatefulSet's replica count.
     pub(crate) fn can_drop_witness(&self, desired: i32) -> bool {
         let has_copy = |member: &&Member| Some(member.id) == self.primary || member.state == "streaming";
         desired >= 3 && self.members.iter().filter(has_copy).filter(|member| member.is_reachable_voter()).count() >= 3

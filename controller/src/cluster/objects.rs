@@ -49,7 +49,8 @@ pub struct EpochMark {
     pub holder: String,
 }
 
-/// Whether a member has claimed this bootstrap record, which means that the cluster is bootstrapped.
+/// Whether the cluster is bootstrapped. `record` is its bootstrap record: a ConfigMap that the bootstrap member claims by writing
+/// a nonce into it.
 #[must_use]
 pub fn is_claimed(record: &DynamicObject) -> bool {
     record.data["data"][names::BOOTSTRAP_KEY].as_str().is_some_and(|nonce| !nonce.is_empty())
@@ -142,7 +143,8 @@ impl Blueprint {
         self.object(Kind::ConfigMap, self.cluster.shared(), !self.keeps_volumes, json!({}))
     }
 
-    /// Passwords, API token and peer CA. It has no owner, because retained volumes would be inaccessible without it.
+    /// The Secret with the passwords, API token and peer CA. It has no owner reference, so it outlives the StatefulSet: the data
+    /// on retained volumes would be inaccessible without it.
     #[must_use]
     pub fn secret(&self, content: &BTreeMap<&'static str, String>) -> Object {
         self.object(Kind::Secret, self.cluster.shared(), false, json!({ "type": "Opaque", "stringData": content }))
@@ -202,7 +204,7 @@ impl Blueprint {
         self.object(Kind::Service, self.cluster.routers(), true, json!({ "spec": spec }))
     }
 
-    /// The headless Service. Members must resolve each other before they are ready.
+    /// The headless Service. It also publishes unready pods, because members must resolve each other before they are ready.
     fn peer_service(&self) -> Object {
         let port = |name: &str, port: u16| json!({ "name": name, "port": port, "targetPort": port, "protocol": "TCP" });
         let spec = json!({
@@ -222,7 +224,8 @@ impl Blueprint {
             json!({ "apiGroups": ["events.k8s.io"], "resources": ["events"], "verbs": ["create", "patch"] }),
             json!({ "apiGroups": [""], "resources": ["configmaps"], "resourceNames": [self.cluster.shared()], "verbs": ["get", "update"] }),
         ];
-        // A terminating pod checks whether its StatefulSet still includes its ordinal. If not, its member leaves the cluster.
+        // The agent of a terminating pod reads the StatefulSet to check whether it still includes the pod's ordinal. If not, the
+        // member leaves the cluster.
         rules.push(
             json!({ "apiGroups": ["apps"], "resources": ["statefulsets"], "resourceNames": [self.owner.name], "verbs": ["get"] }),
         );
@@ -292,7 +295,7 @@ mod tests {
         role
     }
 
-    /// The RBAC tests against an API server use these files, so they must match what agents get.
+    /// The RBAC tests against an API server use the files in `charts/tests/roles`, so those must match the agents' real Roles.
     #[test]
     fn role_fixtures_match_the_generated_roles() {
         for repoint in ["endpointSlice", "serviceSelector", "podLabel"] {

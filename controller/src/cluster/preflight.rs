@@ -39,7 +39,7 @@ pub(crate) enum CreationBlocker {
     NonZeroFirstOrdinal(i32),
 }
 
-/// Checks every object name that the cluster needs.
+/// Checks that each object name that the cluster needs is free or already its own, and that a new cluster has a pod 0.
 pub(super) async fn check(objects: &Objects, blueprint: &Blueprint) -> Result<Preflight, ApiError> {
     let reads = blueprint.object_keys().into_iter().map(|(kind, name)| {
         let objects = objects.clone();
@@ -64,13 +64,13 @@ pub(super) async fn check(objects: &Objects, blueprint: &Blueprint) -> Result<Pr
 
 /// What prevents the creation of the cluster of `set`, if anything.
 pub(crate) async fn find_creation_blocker(client: &kube::Client, set: &StatefulSet) -> Result<Option<CreationBlocker>, ApiError> {
-    // A StatefulSet whose pods would be refused is reported elsewhere.
+    // If the webhook would refuse the pods, `Reconciler::reconcile` reports that in an Event.
     let Ok(Some(blueprint)) = Blueprint::of(set, KNOWN) else { return Ok(None) };
     let outcome = check(&Objects::new(client.clone(), &blueprint.namespace), &blueprint).await?;
     Ok(if let Preflight::Blocked(blocker) = outcome { Some(blocker) } else { None })
 }
 
-/// Whether the bootstrap record exists and a member has claimed it.
+/// Whether a member has recorded in the cluster's ConfigMap (the bootstrap record) that it bootstraps the cluster.
 pub(super) fn is_bootstrapped(existing: &[(Kind, DynamicObject)]) -> bool {
     existing.iter().any(|(kind, object)| *kind == Kind::ConfigMap && is_claimed(object))
 }

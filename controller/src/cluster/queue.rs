@@ -1,4 +1,4 @@
-//! The reconcile queue. Pure: the time is a parameter.
+//! The reconcile queue. It does no I/O and reads no clock: callers pass the current time.
 
 pub use crate::compat::cluster_queue::*;
 use std::collections::{BTreeMap, BTreeSet};

@@ -248,7 +248,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Warns about a pod created while the webhook was absent. Its scheduling gate stays, because only new pods are injected.
+    /// Warns about a pod that was created while the webhook was absent. Such a pod never starts: only the webhook removes its
+    /// scheduling gate, and the webhook changes only new pods.
     async fn gated_pod_warning(&self, blueprint: &Blueprint) -> Result<Option<Note>, ApiError> {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let params = ListParams::default().labels(&format!("{}={}", names::INJECT, names::ENABLED));
@@ -323,7 +324,7 @@ async fn dns_warning(objects: &Objects, blueprint: &Blueprint) -> Result<Option<
     )))
 }
 
-/// Adopts slices that outlived their StatefulSet. Without an owner, they would outlive the next one too.
+/// Makes this StatefulSet the owner of the EndpointSlices that an earlier one left behind, so that they are deleted with it.
 async fn adopt_slices(objects: &Objects, blueprint: &Blueprint, existing: &[(Kind, DynamicObject)]) -> Result<(), ApiError> {
     let is_orphan = |object: &DynamicObject| object.metadata.owner_references.as_ref().is_none_or(Vec::is_empty);
     for (kind, slice) in existing.iter().filter(|(kind, slice)| *kind == Kind::EndpointSlice && is_orphan(slice)) {

@@ -20,8 +20,10 @@ pub fn service_epoch(service: &Service) -> Option<EpochMark> {
     epoch_mark(&service.metadata)
 }
 
-/// The pod that the selector names, unless the slices have a newer epoch. The selector wins a tie: no agent writes both in one
-/// epoch, so slices with the selector's epoch were created empty, for the next primary.
+/// The pod that the Service's selector names, unless the EndpointSlices have a newer epoch than the Service.
+///
+/// The selector wins a tie, because no agent writes both the selector and a slice in one epoch. Slices with the Service's epoch
+/// are therefore empty ones that the controller created for the next primary.
 #[must_use]
 pub fn selected_pod<'s>(service: &'s Service, slice_epoch: Option<&EpochMark>) -> Option<&'s str> {
     let number = |mark: &EpochMark| mark.epoch.parse::<u64>().ok();

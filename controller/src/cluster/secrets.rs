@@ -11,7 +11,7 @@ use super::blueprint::Blueprint;
 pub use crate::compat::cluster_secrets::*;
 use crate::names::ClusterName;
 
-/// The Secret key of the API token for `regent proxy`. Agents find it next to the key `token`.
+/// The Secret key of the API token for `regent proxy`. Agents read it from the mounted Secret, as they do the key `token`.
 pub(crate) const PROXY_TOKEN: &str = "proxy-token";
 
 /// The longest password that MySQL replication accepts. The random characters give 166 bits.
@@ -39,8 +39,9 @@ impl Tokens {
         self.derive(0, namespace, cluster)
     }
 
-    /// All possible tokens of a cluster, in rotation order. The controller never reads the Secret with the current token, so
-    /// callers try them in order. They stop at the first that is accepted, and so never send a future token.
+    /// All possible tokens of a cluster, in rotation order. The controller never reads the Secret with the current token, so it
+    /// sends these to an agent one by one. It stops at the first that the agent accepts, and so does not reveal the tokens of
+    /// future rotations.
     pub fn all<'a>(&'a self, namespace: &'a str, cluster: &'a ClusterName) -> impl Iterator<Item = String> + 'a {
         (0..=MAX_ROTATIONS).map(move |rotation| self.derive(rotation, namespace, cluster))
     }
@@ -78,8 +79,8 @@ pub fn generate(blueprint: &Blueprint, tokens: &Tokens) -> Result<BTreeMap<&'sta
     ]))
 }
 
-/// Creates the peer CA. Its parameters must match `regent certs`: agents sign with only the key, and derive the rest from the
-/// cluster name.
+/// Creates the peer CA, and returns its certificate and key as PEM. Its parameters must match those of `regent certs`: to sign a
+/// certificate, an agent uses only the CA's key, and derives the CA's parameters from the cluster name.
 fn create_ca(cluster: &ClusterName) -> Result<(String, String), rcgen::Error> {
     let mut params = CertificateParams::default();
     let mut subject = DistinguishedName::new();

@@ -33,7 +33,7 @@ impl Trust {
         Self::from_pem(pem.map(String::as_str))
     }
 
-    /// Trusts the CA certificates in `pem`. A text without any rejects every peer, and `None` skips verification.
+    /// Trusts the CA certificates in `pem`. If `pem` contains no certificate, every peer is rejected. `None` skips verification.
     #[must_use]
     pub fn from_pem(pem: Option<&str>) -> Self {
         let provider = Arc::new(ring::default_provider());
@@ -41,7 +41,7 @@ impl Trust {
             Some(pem) => {
                 let mut roots = RootCertStore::empty();
                 roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-                // Certificates do not name pods. A signature of the cluster's CA is enough.
+                // The agents' certificates do not name their pods, so accept any certificate that the cluster's CA has signed.
                 SignedBy::new(Arc::new(roots), &provider, |_| true)
             }
             None => SignedBy::insecure(&provider),

@@ -1,6 +1,7 @@
-//! Reconcile triggers: watches, and a periodic sweep that does not depend on them.
+//! Reconcile triggers: watches, and a periodic sweep that lists all StatefulSets independently of the watches.
 //!
-//! Watches only reduce latency. A hung watch delays a reconcile by one sweep period, and shows in the age of the last sweep.
+//! Watches only reduce latency. A hung watch delays a reconcile by at most one sweep period. A metric reports the age of the last
+//! complete sweep.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -53,7 +54,7 @@ pub async fn run(
     stop: CancellationToken,
 ) {
     let (triggers, mut receiver) = mpsc::channel(CHANNEL_CAPACITY);
-    // Dropping the set aborts its tasks.
+    // Dropping the `JoinSet` on return aborts the watches and the sweep.
     let mut sources = JoinSet::new();
     for namespace in scope.all() {
         let (client, pods) = (&clients.watching, watcher::Config::default().labels(names::CLUSTER));

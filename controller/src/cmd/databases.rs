@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::args::DatabasesArgs;
 use super::signals::shutdown_signal;
 
-/// `/healthz` fails if the election loop stalls this long. It runs every few seconds, even without the API server.
+/// `/healthz` fails if the election loop stalls this long. The loop runs every few seconds, even while the API server is down.
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 struct Health {

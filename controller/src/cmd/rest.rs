@@ -17,7 +17,7 @@ use rustls::pki_types::pem::PemObject;
 use super::args::RestArgs;
 use super::https;
 
-/// The API server ends an idle watch sooner, so a longer silence means a dead connection.
+/// The API server ends an idle watch before this timeout, so a connection without data for this long is dead.
 const READ_TIMEOUT: Duration = Duration::from_secs(295);
 
 pub(crate) async fn run(args: RestArgs) -> anyhow::Result<()> {

@@ -30,7 +30,8 @@ pub(super) fn add_to_schema(schema: &mut schemars::Schema) {
     for (legacy, standard) in ALIASES {
         let Some(Value::Object(property)) = properties.get_mut(legacy) else { continue };
         let mut alias = property.clone();
-        // A default would contradict the legacy key in a status that an earlier release wrote.
+        // The alias gets no default. A status written by an earlier release has only the legacy key, so the API server would fill
+        // the alias with a default that contradicts that key.
         alias.remove("default");
         property.insert("description".to_owned(), json!(format!("Former name of `{standard}`.")));
         properties.insert(standard.to_owned(), alias.into());
@@ -49,7 +50,8 @@ pub(super) fn add_to_status(mut status: Value) -> Value {
     status
 }
 
-/// Updates the statuses that an earlier release wrote. A reconcile would skip them, because it compares only the legacy keys.
+/// Adds the aliases to statuses that an earlier release wrote. A reconcile would not rewrite those statuses, because it compares
+/// only the legacy keys.
 pub(super) async fn backfill(client: Client, namespace: Option<&String>) {
     for kind in [ApiResource::erase::<Database>(&()), ApiResource::erase::<Backup>(&())] {
         while let Err(error) = backfill_kind(&client, namespace, &kind).await {

@@ -69,7 +69,8 @@ pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) ->
     let mut stored = database.status.clone();
     if plan.steps.iter().any(Step::is_at_most_once) {
         readiness::summarize(&mut plan.status, stored.as_ref(), &now);
-        // Records an at-most-once step before it runs, and only if the object is unchanged since it was read.
+        // A requested switchover, restore or upgrade must start at most once, so record it in the status before it runs. The
+        // write fails if the Database has changed since it was read.
         write_status(client, database, stored.as_ref(), &plan, database.resource_version()).await?;
         stored = Some(plan.status.clone());
     }
@@ -99,8 +100,8 @@ pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) ->
                 let remedy = "its StorageClass needs allowVolumeExpansion and the quota must allow the size; or revert `storage`";
                 plan = plan.with_failure(&format!("{error}: {remedy}"), &now);
             }
-            // An empty user means that the account has no Secret yet, and may not exist on the server. HTTP 422 confirms that it
-            // does not, so record that. Other errors, as from an old agent, are retried later.
+            // An empty user name means that the account has no Secret yet, and may not exist on the server. HTTP 422 confirms
+            // that the account is missing, so record that. Other errors, such as those of an older agent, are retried later.
             Step::Renew { account, told: credentials, .. } if credentials.user.is_empty() => {
                 if matches!(&error, StepError::Agent(AgentError::Refused { status, .. }) if status.as_u16() == 422) {
                     plan = plan.with_missing_account(account);
@@ -111,7 +112,8 @@ pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) ->
                 context.write_backup_status(&backup, &state).await?;
                 plan.again = plan.again.min(FAST_REQUEUE);
             }
-            // Skip the remaining steps: the StatefulSet is applied last, and its hash would mark the failed object as applied too.
+            // Skip the remaining steps. The StatefulSet is applied last, and is annotated with a hash of all objects. With that
+            // hash in place, later reconciles would assume that the failed object was applied too.
             Step::Apply(_) | Step::Make(_) | Step::Publish(_) | Step::Delete(..) => {
                 plan = plan.with_failure(&error.to_string(), &now);
                 halted = true;
@@ -191,7 +193,7 @@ impl StepError {
 }
 
 impl StepContext<'_> {
-    /// Returns the agent's reply for a restore step, and null otherwise.
+    /// Runs one step. Returns the agent's reply for a restore step, and null otherwise.
     async fn execute(&self, step: &Step) -> Result<Value, StepError> {
         match step {
             // Fields of other managers are kept. Ownership was checked when the objects were observed.
@@ -261,7 +263,7 @@ impl StepContext<'_> {
         call(format!("scale StatefulSet {set}"), api.patch(set, &params, &patch)).await.map(drop)
     }
 
-    /// Sets the password on the server before it is published to applications.
+    /// Sets the account's pending password on the server, and only then publishes it as the current one in the connection Secret.
     async fn rotate_password(
         &self,
         pod: &str,

@@ -1,4 +1,4 @@
-//! The names of release `2485ba03`, for programs written against it.
+//! The names that renamed modules had in release `2485ba03`. They stay for programs written against that release.
 
 pub use super::backup::snapshots;
 pub use super::restore::origin;

@@ -1,6 +1,8 @@
-//! Connection Secrets for applications: each parameter, two URIs, and the keys that service bindings expect.
+//! Connection Secrets for applications. Each has the connection parameters as separate keys, a URI, a JDBC URI, and the keys that
+//! service bindings expect.
 //!
-//! They also record a password change from before it is sent to the server until it completes.
+//! During a password rotation, the Secret also holds the pending password. The controller stores it there before sending it to
+//! the server.
 
 use std::collections::BTreeMap;
 

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_repository_applies_if_a_database_specifies_none() {
+    fn default_repository_applies_if_a_database_omits_its_repository() {
         let backup = serde_json::from_value(json!({ "store": "s3://all/regent", "secret": "keys" })).unwrap();
         let (defaults, none) = (Defaults { backup, ..Defaults::default() }, Defaults::default());
         let resolve = |defaults: &Defaults, section: serde_json::Value| {

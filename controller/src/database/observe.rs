@@ -68,8 +68,8 @@ impl<'a> Observer<'a> {
             ("ServiceAccount", account.as_ref().map(|found| &found.metadata)),
             ("NetworkPolicy", policy.as_ref().map(|found| &found.metadata)),
         ];
-        // Earlier releases had no owner and reader Secrets. So if their names are taken, skip them rather than block an existing
-        // database.
+        // Earlier releases created no Secrets for the owner and reader accounts, so an unrelated Secret may have one of their
+        // names. For an existing database, skip that account's Secret instead of blocking the database with a name conflict.
         let is_skipped = |(account, secret): &(Account, Secret)| {
             set.is_some() && *account != Account::Application && !self.is_ours(&secret.metadata)
         };
@@ -189,7 +189,8 @@ impl<'a> Observer<'a> {
             .collect())
     }
 
-    /// Why pods could not mount a backup claim. This keeps a running pod from being replaced by one that cannot start.
+    /// Why new pods would fail to mount the claim of the backup repository or of the restore source. While there is such an
+    /// error, the StatefulSet is not updated, so that no running pod is replaced by one that cannot start.
     async fn backup_claim_error(
         &self,
         set: Option<&ObservedStatefulSet>,
@@ -296,7 +297,7 @@ impl<'a> Observer<'a> {
         creation_error(&events, Timestamp::now())
     }
 
-    /// Pods wait for a missing `initScripts` ConfigMap without reporting an error.
+    /// An error message if the `initScripts` ConfigMap is missing. Pods wait for it without reporting an error themselves.
     async fn missing_init_scripts_error(&self) -> Result<Option<String>, ApiError> {
         let Some(name) = &self.database.spec.first_schema else { return Ok(None) };
         let found = self.get::<ConfigMap>(name).await?;

@@ -22,7 +22,7 @@ use crate::inject::{FROM_VOLUME, REPOSITORY_VOLUME, parse_bytes};
 pub const DATA_VERSION: &str = "regent.dev/data";
 /// The API server's wording when a quota rejects a pod or a volume. The event has no code for it.
 pub const QUOTA: &str = "exceeded quota";
-/// Older failure events are stale: Kubernetes retries within 17 minutes, and repeats the event if it fails again.
+/// Failure events older than this are ignored. Kubernetes retries within 17 minutes, and repeats the event if the retry fails.
 const EVENT_MAX_AGE: SignedDuration = SignedDuration::from_mins(20);
 /// Agents report the new size of a volume within this time.
 const SIZE_REPORT_LAG: SignedDuration = SignedDuration::from_mins(2);
@@ -94,7 +94,7 @@ pub struct ObservedStatefulSet {
     pub version: String,
     /// The full name of the server's image.
     pub image: String,
-    /// The image of an older PostgreSQL version whose binaries the pods also have.
+    /// During a PostgreSQL major upgrade, the image of the previous version. The pods copy that version's binaries from it.
     pub older: Option<String>,
     /// The volume size in its claim template.
     pub storage: String,

@@ -14,8 +14,8 @@ use super::{HEALTH_TIMEOUT, Harness, REPLY_TIMEOUT, STATUS_TIMEOUT};
 const APPLY_DELAY_US: u32 = 200_000;
 
 impl Harness {
-    /// Flow control delays commits while `max_backlog_ms` is set. It stops when the setting is removed, even if replicas are
-    /// still slow.
+    /// Checks that flow control delays the primary's commits while replicas are slow and `max_backlog_ms` is set. The delay must
+    /// end when the setting is removed, even if the replicas are still slow.
     pub(super) async fn slow_appliers(&self) -> Result<()> {
         println!("replicas apply too slowly");
         change_settings(&self.cluster, r#"{"max_backlog_ms":200}"#).await?;

@@ -68,8 +68,8 @@ impl Harness {
         verify_replica(&self.cluster, FAULTY).await
     }
 
-    /// Flips a bit in the replica's table file and restarts it, which triggers verification. Pages have checksums in every
-    /// version, so the server reports the corruption.
+    /// Stops the replica, flips a bit in its table file, and starts it again, which triggers verification. Page checksums are
+    /// enabled on every PostgreSQL version, so the server reports the corruption.
     async fn corrupt_page(&self, primary: MemberId, writer: &mut Session) -> Result<()> {
         // Set the hint bits now. Otherwise the primary's first reader would, and the resulting full-page write would repair the
         // replica.
@@ -112,7 +112,8 @@ impl Harness {
         anyhow::bail!("{FAULTY} holds {last:?}, not {sum}")
     }
 
-    /// An admin session. PostgreSQL accepts the admin only on its Unix socket, so there it uses the application account.
+    /// Opens a session on member `id` as the admin. On PostgreSQL it uses the application account instead, because the admin may
+    /// only connect through the Unix socket.
     async fn session(&self, id: MemberId) -> Result<Session> {
         let targets = if self.is_postgres() { (*self.targets).clone() } else { self.admin_targets()? };
         let server = targets.members.iter().find(|target| target.member == id.0).context("find the server")?.database;

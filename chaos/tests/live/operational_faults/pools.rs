@@ -12,7 +12,8 @@ const MAX_CONNECTIONS: u64 = 20;
 const CLIENTS: u32 = 40;
 
 impl Harness {
-    /// Clients reconnect to a new primary before its replicas do, and take every connection slot.
+    /// Kills the primary. Clients reconnect to the new primary before its replicas do, and take every connection slot. The agent
+    /// must raise `max_connections` so that the replicas can connect, and restore the limit afterwards.
     pub(super) async fn connections_exhausted(&self) -> Result<()> {
         println!("clients take every connection");
         let before = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;

@@ -1,5 +1,7 @@
-//! Takes and verifies snapshots. Errors are reported in the status of the `Backup`. Each snapshot is taken within a barrier: the
-//! member ensures that it has all acknowledged writes, then marks its volume with the Backup's UID.
+//! Takes and verifies volume snapshots. Errors are reported in the status of the `Backup`.
+//!
+//! Each snapshot is taken within a barrier. The member first ensures that it has all acknowledged writes. It then keeps writing
+//! marker files with the Backup's UID to its volume, until the controller ends the barrier.
 
 use hyper::StatusCode;
 use k8s_openapi::api::core::v1::Pod;
@@ -73,7 +75,7 @@ impl StepContext<'_> {
         created.map(drop).map_err(|error| api_message(&error))
     }
 
-    /// Tells the member to stop marking its volume for the snapshot. Best effort: this barrier also expires by itself.
+    /// Tells the member to stop writing the snapshot's marker files. Errors are only logged, because the barrier also times out.
     async fn end_barrier(&self, id: &str, pod: &str) {
         if let Err(error) = self.agents.post(pod, "/cut", &json!({ "id": id, "over": true })).await {
             tracing::debug!(%error, pod, "cannot end the snapshot barrier: the member keeps marking its volume for a while");

@@ -26,8 +26,8 @@ const REFRESH_PERIOD: SignedDuration = SignedDuration::from_secs(50);
 /// The steps that sync the `Backup` objects with the repository.
 pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestamp) -> Vec<Step> {
     let report = observed.backups.as_ref().filter(|report| report.archives);
-    // Skip backup histories that a restore or upgrade replaced. Restoring them needs the history ID (`--backup-history`) as well as a
-    // time.
+    // Create no objects for base backups from before a restore or upgrade. They belong to an earlier backup history, so restoring
+    // them needs the history ID (`--backup-history`) as well as a time.
     let current = report.into_iter().flat_map(|report| &report.bases).filter(|base| base.founding.is_empty());
     let all: Vec<&BaseStatus> = current.collect();
     let mut unmatched = all.clone();
@@ -42,7 +42,7 @@ pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestam
     }
     for record in &observed.records {
         let Some((id, report)) = record.id().zip(report) else { continue };
-        // Includes histories that a restore or upgrade replaced: a new database can still be restored from them.
+        // Also search the earlier backup histories: a new database can still be restored from their base backups.
         match report.bases.iter().find(|base| base.id == id) {
             Some(base) => steps.extend(status_step(record, BackupState { asked: record.state().asked, ..state_of(base) })),
             // Delete the object only if the listing is reliable: an unread repository lists nothing, and a damaged one may omit
@@ -77,8 +77,9 @@ fn request_step(
         return waiting("this database has no backup repository: set `backup: {store: …}` in the Database");
     }
     if let Ok(sent_at) = state.asked.parse::<Timestamp>() {
-        // Match only base backups from after the request; earlier ones would lack commits. A retry still compares with the
-        // object's creation time (whole seconds, rounded up), so that it succeeds on a primary with a slow clock.
+        // Match only base backups taken after the request, because earlier ones would lack commits. The request time is the
+        // Backup object's creation time (rounded up to a whole second), or `sent_at` if that is earlier. Retries do not advance
+        // it, so a retried backup eventually matches even if the primary's clock is behind.
         let since = record.creation_timestamp().map_or(sent_at, |created| sent_at.min(created.0 + SignedDuration::from_secs(1)));
         let is_newer = |base: &&BaseStatus| timestamp(base.at_ms) >= since;
         if let Some(index) = unmatched.iter().position(is_newer) {

@@ -32,7 +32,7 @@ pub struct Disposers {
     pub(crate) jobs: Vec<CronJob>,
     /// The cluster ID that the primary reports.
     pub(crate) cluster_id: Option<String>,
-    /// The repository URL and pod spec, derived from the primary's pod.
+    /// The repository URL and pod spec that the current CronJob should have, derived from the primary's pod.
     pub(crate) desired_job: Option<(String, Value)>,
     /// Names of the database's snapshot Backups that lack the cluster ID annotation.
     pub(crate) unannotated_snapshots: Vec<String>,
@@ -85,8 +85,8 @@ pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestam
         .collect()
 }
 
-/// While the database is stopped, backups from before the returned time are assumed to have been deleted by the CronJob, because
-/// no archiver runs to report what is left.
+/// The time before which backups count as deleted by the CronJob. `None` unless the database is stopped. A stopped database needs
+/// this estimate, because no archiver runs to report which backups are left.
 fn cutoff_while_stopped(database: &Database, observed: &ObservedState, now: Timestamp) -> Option<Timestamp> {
     observed.disposers.jobs_of(database).next().filter(|_| !database.spec.running && observed.backups.is_none())?;
     now.checked_sub(SignedDuration::from_hours(24 * i64::from(max_age_days(database)?.ok()?))).ok()
@@ -148,8 +148,8 @@ fn with_deadline(database: &Database, job: &CronJob, days: u32) -> Option<Object
 
 fn cron_job(database: &Database, job: String, cluster_id: &str, mut pod: Value, days: u32) -> Object {
     pod["containers"][0]["args"] = container_args(days);
-    // Copy the custom pod metadata, by which some clouds grant an identity. Disable mesh sidecars, which would keep the Job from
-    // ending.
+    // Copy the labels and annotations of `spec.pod`, because some clouds use them to grant a workload identity. Disable service
+    // mesh sidecars, which would keep the Job from ending.
     let mut metadata = database.spec.pod.as_ref().map(|custom| custom["metadata"].clone()).unwrap_or_default();
     let labels = json!({ LABEL: name(database), "sidecar.istio.io/inject": "false" });
     json_patch::merge(&mut metadata, &json!({ "labels": labels, "annotations": { "linkerd.io/inject": "disabled" } }));
@@ -164,7 +164,8 @@ fn cron_job(database: &Database, job: String, cluster_id: &str, mut pod: Value, 
         },
         "spec": {
             "schedule": format!("{minute} * * * *"), "concurrencyPolicy": "Forbid", "successfulJobsHistoryLimit": 1,
-            // A Job keeps the `--older-than` value it was created with, so limit its run time and disable retries.
+            // A Job keeps its `--older-than` value even if `disposeAfter` changes. Limit its run time and disable retries, so
+            // that an outdated value does not stay in use.
             "jobTemplate": {
                 "spec": { "backoffLimit": 0, "activeDeadlineSeconds": 3000, "template": { "metadata": metadata, "spec": pod } },
             },
@@ -186,7 +187,8 @@ mod tests {
         serde_json::from_value(json!({ "metadata": { "name": "shop", "uid": uid }, "spec": spec })).unwrap()
     }
 
-    /// The Database `first` has a 90-day CronJob for the cluster `a`. `reported_id` is the current cluster ID.
+    /// An observed state with a 90-day CronJob for the Database with UID `first` and the cluster with ID `a`. `reported_id` is
+    /// the cluster ID that the primary reports now.
     fn with_cron_job(reported_id: Option<&str>) -> ObservedState {
         let observed = |jobs, id: Option<&str>| {
             let desired = id.map(|_| ("s3://b/prod".to_owned(), json!({ "containers": [{ "name": "dispose" }] })));

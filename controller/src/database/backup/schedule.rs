@@ -39,8 +39,10 @@ pub(crate) fn warning(database: &Database, observed: &ObservedState) -> Option<S
     matches!(state.state.as_str(), "Failed" | "Waiting").then(|| format!("the snapshot {}: {}", newest.name_any(), state.says))
 }
 
-/// `scheduled` is sorted oldest first. Verified snapshots expire beyond the newest `keep`, and unverified ones once `keep` newer
-/// ones are usable. Failed ones expire too, but the newest failure is kept until a later snapshot is verified.
+/// The snapshots to delete. `scheduled` must be sorted oldest first.
+///
+/// A verified snapshot expires once `keep` newer ones are verified. An unverified snapshot expires once `keep` newer ones are
+/// usable. A failed snapshot expires once a newer one has failed or is verified.
 fn expired_snapshots(scheduled: &[Backup], keep: i32) -> impl Iterator<Item = &Backup> {
     let (mut usable, mut verified, mut superseded) = (0, 0, false);
     scheduled.iter().rev().filter(move |backup| match backup.state().state.as_str() {
@@ -57,7 +59,7 @@ fn expired_snapshots(scheduled: &[Backup], keep: i32) -> impl Iterator<Item = &B
     })
 }
 
-/// The `Backup` has no owner, because snapshots outlive their database.
+/// The `Backup` object that requests the next scheduled snapshot. It has no owner, because snapshots outlive their database.
 fn backup_request(database: &Database, schedule: &Snapshots, now: Timestamp) -> Object {
     let cluster = database.name_any();
     let name = format!("{cluster}-{}", now.strftime("%Y%m%dt%H%M%Sz"));

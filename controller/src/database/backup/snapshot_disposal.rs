@@ -20,16 +20,18 @@ use crate::names;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Snapshots that lack the cluster ID annotation. Skips those older than the Database: they may belong to an earlier one of its
-/// name.
+/// Names of the snapshots that lack the cluster ID annotation. Skips snapshots older than the Database, because they may belong
+/// to an earlier Database with the same name.
 pub(crate) fn unannotated_snapshots(database: &Database, backups: &[Backup]) -> Vec<String> {
     let is_own =
         |backup: &&Backup| backup.spec.method == Method::Snapshot && backup.creation_timestamp() >= database.creation_timestamp();
     backups.iter().filter(is_own).filter(|backup| !backup.annotations().contains_key(CLUSTER_ID)).map(Backup::name_any).collect()
 }
 
-/// Snapshots before this time have expired by both the local and the Kubernetes clock. `None` if the CronJob is suspended, has
-/// never been scheduled, or has another maximum age than its Database.
+/// The time before which snapshots have expired. Their age is measured at `now` or at the CronJob's last schedule time, whichever
+/// is earlier, so the local clock and the Kubernetes clock must agree on the expiry.
+///
+/// `None` if the CronJob is suspended, has never been scheduled, or has a different maximum age from its Database.
 fn cutoff(job: &CronJob, databases: &[Database], now: Timestamp) -> Option<Timestamp> {
     let days = job_deadline_days(job).filter(|_| serde_json::json!(job.spec)["suspend"] != true)?;
     let owner = databases.iter().find(|database| database.metadata.uid.as_ref() == job.annotations().get(DATABASE_UID));

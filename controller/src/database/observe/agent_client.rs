@@ -39,7 +39,7 @@ impl AgentClient {
         Self { addresses: BTreeMap::new(), port, tls_trust: Trust::from_pem(Some("")), tokens: Vec::new() }
     }
 
-    /// Queries all agents concurrently, so an unreachable one costs at most one timeout.
+    /// Fetches and merges the cluster views of all agents. The requests are concurrent, so unreachable agents cost one timeout.
     pub(super) async fn cluster_view(&self) -> Option<View> {
         let replies = self.addresses.iter().map(|(pod, address)| async move {
             match agents::detailed_view(*address, self.port, &self.tls_trust, &self.tokens).await {

@@ -19,7 +19,8 @@ impl Observer<'_> {
         let (name, has_deadline) = (self.database.name_any(), max_age_days(self.database).is_some());
         let params = ListParams::default().labels(&format!("{}={MANAGER},{LABEL}={name}", names::MANAGED_BY));
         let jobs = match self.list::<CronJob>(&params).await {
-            // An older chart's role may not list CronJobs. It cannot have created any either, so assume none.
+            // The RBAC role of an older Helm chart does not allow listing CronJobs. With that role, the controller cannot have
+            // created any either, so assume that there are none.
             Err(error) if error.code() == Some(403) => Vec::new(),
             jobs => jobs?,
         };

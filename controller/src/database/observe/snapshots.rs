@@ -20,8 +20,8 @@ use crate::database::restore::origin::ResolvedOrigin;
 use crate::database::template::MANAGER;
 use crate::names;
 
-/// Snapshots handled per reconcile, because each costs several API calls. The oldest come first, but those already taken come
-/// last: saving or verifying them may take hours.
+/// The most snapshots that one reconcile handles, because each costs several API calls. Snapshots that are not taken yet have
+/// priority, oldest first, because saving or verifying the others may take hours.
 const MAX_PENDING_SNAPSHOTS: usize = 4;
 const JOB_LABEL: &str = "batch.kubernetes.io/job-name";
 /// The exit code with which `regent` reports a failure. Other codes, as after a kill, do not prove that the snapshot is bad.

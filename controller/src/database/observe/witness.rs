@@ -11,8 +11,8 @@ use crate::database::witness::ObservedWitness;
 use crate::names;
 
 impl Observer<'_> {
-    /// The witness's StatefulSet. One that belongs to something else is returned, as a name conflict, only if `spec.witness` is
-    /// set.
+    /// Reads the witness's StatefulSet. If `spec.witness` is set, also returns an unrelated StatefulSet with that name, which
+    /// `observe` then reports as a name conflict.
     pub(super) async fn witness_set(&self, database: &str) -> Result<Option<StatefulSet>, ApiError> {
         let set = self.get::<StatefulSet>(&names::witness_set_name(database)).await?;
         Ok(set.filter(|set| {

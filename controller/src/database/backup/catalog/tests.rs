@@ -112,7 +112,7 @@ fn requested_backup_is_matched_to_the_next_base_backup() {
 }
 
 #[test]
-fn two_requests_run_two_backups_and_a_failed_one_is_retried() {
+fn requested_backups_run_one_at_a_time_and_a_failed_one_is_retried() {
     let (first, second) = (backup_record("a", None), backup_record("b", None));
     let both = steps(&database(), &observed(vec![], vec![first, second]), now());
     assert_eq!(describe(&both), ["shop-2 makes a", "b is Waiting "]);
