@@ -37,7 +37,7 @@ pub async fn up(options: &ClusterOptions) -> Result<()> {
     if let Some(state) = live_state() {
         bail!("a cluster runs already; `make down` ends it\n{}", state.hints);
     }
-    // Build the root file system in the foreground, so that the user sees the progress.
+    // Build the servers' chroot in the foreground, so that the user sees the progress.
     let binaries = options.binaries()?;
     let mut child = spawn_daemon(options, &binaries)?;
     println!("Starting {} members of {}; log: {}", options.members, options.engine, log_file().display());
@@ -194,7 +194,7 @@ fn usage_hints(cluster: &Cluster, view: &ClusterView) -> Result<String> {
     Ok(lines.join("\n"))
 }
 
-/// Finds the real binary. Debian's `psql` is a Perl wrapper, which cannot run in the root file system.
+/// The path of the `psql` binary. In the servers' chroot it bypasses Debian's Perl wrapper, which cannot run there.
 fn psql_path(binaries: &Binaries) -> String {
     let Binaries::Rootfs(root) = binaries else { return "psql".into() };
     let dirs = fs::read_dir(root.join("usr/lib/postgresql")).into_iter().flatten().flatten();

@@ -128,7 +128,8 @@ async fn wait_for_slot_sync(cluster: &Cluster, targets: &Targets) -> Result<()> 
     Ok(())
 }
 
-/// Waits until the consumer reads a new row. Unless it has reconnected, the next failover would not test it.
+/// Waits until the consumer reads a new row, which proves that it has reconnected. The next failover tests the consumer only if
+/// it is connected.
 async fn wait_for_consumer(write_log: &WriteLog, consumer: &Consumer) -> Result<()> {
     let (newest, deadline) = (write_log.newest_id(), Instant::now() + READ_TIMEOUT);
     while consumer.newest_id() <= newest {

@@ -1,5 +1,5 @@
-//! Checks the clients' log of write attempts against the servers' rows. It does no I/O except through that log's iterator, so
-//! tests can feed it fabricated violations.
+//! Checks the clients' log of write attempts against the servers' rows. The checks open no files or connections themselves, so
+//! tests can feed them fabricated violations.
 //!
 //! ```text
 //!   outcomes  + ids on each member ──► presence: lost, phantom, duplicate

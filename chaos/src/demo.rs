@@ -28,7 +28,7 @@ use crate::workload::{Load, Targets, Workload, prepare_table, server_version};
 
 use round::Round;
 
-/// The first start initializes one database and clones two.
+/// Time for a new cluster to become healthy, which includes initializing the primary and cloning the replicas.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(180);
 /// Time for a former primary to rejoin, including a reclone.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
@@ -133,7 +133,7 @@ impl Demo {
             failed => failed,
         };
         if verified.is_err() {
-            // Unverified data may be lost, so this counts as a failure.
+            // Count this as a failure, because a lost write would go unnoticed without the verification.
             self.report.failed += 1;
         }
         println!("\n{}", tables::rounds_table(&self.report));

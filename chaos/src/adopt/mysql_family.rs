@@ -8,7 +8,7 @@ use super::old_server::{OldServer, write_server_file};
 /// Named queries whose results describe the server's contents.
 pub(super) const CONTENT_QUERIES: &[(&str, &str)] = &[
     ("tables", "CHECKSUM TABLE shop.orders, shop.customers"),
-    // This table is system-versioned on MariaDB.
+    // Compares the current rows only. On MariaDB the table is system-versioned, so it also stores historical rows.
     ("prices", "SELECT id, price FROM shop.prices ORDER BY id"),
     (
         "accounts",
@@ -159,7 +159,8 @@ pub(super) async fn populate(old: &OldServer<'_>, engine: EngineKind, rows: u32)
         format!("CREATE USER {}@'%' IDENTIFIED BY '{}'", app.user, app.password),
         format!("GRANT ALL ON {}.* TO {}@'%'", app.database, app.user),
         set_parameter.to_owned(),
-        // This makes MySQL forget that the global value came from the option file. The value must be preserved anyway.
+        // After a session sets this variable, MySQL no longer reports that its global value came from the option file. Regent
+        // must still preserve the global value.
         "SET SESSION sort_buffer_size = 65536".to_owned(),
     ];
     for statement in &statements {

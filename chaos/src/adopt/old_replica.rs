@@ -52,8 +52,9 @@ pub(super) async fn start<'a>(old: &OldServer<'a>) -> Result<Option<OldServer<'a
     Ok(Some(replica))
 }
 
-/// `--set-aside` must refuse a writable replica, which could have unique data. Otherwise it renames the data directory unchanged.
-/// `fill_time` is how long the primary took to write the data.
+/// Checks that `--set-aside` refuses a writable replica, which could hold data that the primary lacks. Once the replica is
+/// read-only, the command must stop it and rename its data directory. `fill_time` is how long the primary took to write the data,
+/// and extends the replica's time to catch up.
 pub(super) async fn check_set_aside(old: &OldServer<'_>, mut replica: OldServer<'_>, fill_time: Duration) -> Result<()> {
     let (replica_db, deadline) = (replica.admin(), Instant::now() + CATCH_UP_TIMEOUT + fill_time * 3);
     // Counting millions of rows is slow, so wait for the last row first.

@@ -38,7 +38,7 @@ impl<'a> OldServer<'a> {
         // Uses the port of the member's router, so that clients keep their address after the adoption.
         let data = cluster.data_dir(FIRST_MEMBER)?.with_file_name("old");
         let old = Self::create_at(cluster, &data, cluster.member(FIRST_MEMBER)?.ports.read_write)?;
-        old.prepare_members()?;
+        old.share_adopted_config_files()?;
         Ok(old)
     }
 
@@ -82,8 +82,9 @@ impl<'a> OldServer<'a> {
         self.port
     }
 
-    /// Points all members at one file of database parameters, which the adoption writes.
-    fn prepare_members(&self) -> Result<()> {
+    /// Points all database members at the files that the adoption writes: the database parameters and, on PostgreSQL, the client
+    /// authentication rules.
+    fn share_adopted_config_files(&self) -> Result<()> {
         for member in self.cluster.database_members() {
             let path = self.cluster.config_file(member.id)?;
             let mut settings: Value = serde_json::from_str(&fs::read_to_string(&path)?)?;

@@ -9,7 +9,7 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use super::old_server::{OldServer, write_server_file};
 use super::snapshot::Connector;
 
-/// `initdb` names the superuser after the operating system user.
+/// The superuser's name. `initdb` takes it from the operating system user that runs the servers.
 pub(super) const SUPERUSER: &str = "regent-db";
 pub(super) const PASSWORD: &str = "old secret";
 
@@ -71,7 +71,7 @@ search_path = '\"$user\", public, shared'
 log_min_duration_statement = 5s
 ";
 
-/// A legacy comment that is not valid UTF-8.
+/// A Latin-1 comment for the configuration files, to test the adoption of files that are not valid UTF-8.
 const LATIN1_COMMENT: &[u8] = b"# gepr\xfcft\n";
 
 /// Debian's defaults, plus one rejected user.

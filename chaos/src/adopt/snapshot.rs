@@ -137,7 +137,8 @@ impl Snapshot {
         Self::take(cluster.engine(), &db).await
     }
 
-    /// Drops the privileges of superusers and system accounts, because a later major version adds to them.
+    /// Removes the privileges of superusers and system accounts from the snapshot, because a later major version grants these
+    /// accounts more privileges.
     pub(super) fn without_admins(mut self) -> Self {
         let grantee = |row: &str| row.split(" | ").next().unwrap_or_default().to_owned();
         if let Some(grants) = self.content.get_mut("rights") {
@@ -147,7 +148,8 @@ impl Snapshot {
             let (mut admins, user_admins) = (holders(" | SUPER | "), holders(" | CREATE USER | "));
             // Exclude root by name, because on a managed server it has every privilege except SUPER.
             admins.insert("'root'@'localhost'".to_owned());
-            // Ignore these privileges where implied: a MySQL upgrade grants them to every account with CREATE USER.
+            // Ignore these privileges for accounts that have CREATE USER, because a MySQL upgrade grants them to all such
+            // accounts.
             let implied = [" | CREATE ROLE | ", " | DROP ROLE | ", " | MANAGE_DATA_MASKING_POLICY | "];
             let is_implied = |row: &str| implied.iter().any(|privilege| row.contains(privilege));
             grants.retain(|row| !(is_implied(row) && user_admins.contains(&grantee(row))));
@@ -156,7 +158,8 @@ impl Snapshot {
         self
     }
 
-    /// Fails if content or a tuned parameter changed. `strict` compares all parameters, for two snapshots of the same server.
+    /// Fails if the content or one of `tuned_parameters` differs in `after`. With `strict`, all other parameters must match too,
+    /// except those that change across restarts. Use `strict` for two snapshots of the same server.
     pub(super) fn ensure_unchanged(&self, after: &Self, strict: bool) -> Result<()> {
         for (name, before) in &self.content {
             let now = &after.content[name];

@@ -249,8 +249,8 @@ async fn wait_same_rows(active: &Cluster, standby: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// `active`, then `standby`, then `active` again take writes, each while the other is down. When `standby` returns, it must
-/// refuse writes and keep its data until an operator reclones it.
+/// Causes a split brain: promotes `standby` and writes to it while `active` is down, then restarts `active` and writes to it
+/// while `standby` is down. When `standby` returns, it must refuse writes and keep its data until an operator reclones it.
 async fn check_split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&str)) -> Result<()> {
     let stop = |cluster: &Cluster| cluster.members().iter().try_for_each(|member| cluster.stop_member(member.id).map(drop));
     stop(active)?;
@@ -286,7 +286,8 @@ async fn check_split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&s
     Ok(())
 }
 
-/// Retries, because the routers may not know the primary yet. A duplicate row is harmless here.
+/// Inserts one row for `writer` through a router. Retries on errors, because the router may not know the primary yet. A retry can
+/// duplicate the row, which is harmless here.
 async fn insert_row(cluster: &Cluster, writer: u32) -> Result<()> {
     let (db, deadline) = (Connector::application(cluster, router_ports(cluster)[0]), Instant::now() + MAX_WRITE_OUTAGE);
     let insert = format!("INSERT INTO moved VALUES ({writer}, 1)");

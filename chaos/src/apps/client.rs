@@ -28,7 +28,8 @@ pub(super) fn command(client: Client, clients_dir: &Path) -> Command {
     let mut command = Process::command(program);
     command.args(arguments).current_dir(dir);
     if client == Client::Sqlalchemy {
-        // Use an empty CA bundle. PyMySQL verifies nothing but parses it for each connection, which starves the servers of CPU.
+        // Use an empty CA bundle. PyMySQL parses the bundle for each connection although it verifies no certificate, and that
+        // parsing starves the database servers of CPU.
         command.env("SSL_CERT_FILE", "/dev/null");
     }
     command
@@ -37,7 +38,8 @@ pub(super) fn command(client: Client, clients_dir: &Path) -> Command {
 /// How long a worker can hang on a lost node, with the driver timeouts that Regent's manual recommends.
 pub(super) fn max_hang_ms(client: Client) -> u64 {
     match client {
-        // One read and three idle connections per worker time out. Doubled, as Java waits again when it closes a TLS socket.
+        // A worker waits for one read timeout (3 s), and for the validation of three idle connections (250 ms each). The sum is
+        // doubled, because Java waits for the timeout again when it closes a TLS socket.
         Client::Hikari => 2 * (3000 + 3 * 250),
         // One read times out, then one connection attempt that began before the Service pointed to the new primary.
         Client::Sqlalchemy | Client::Node | Client::Go | Client::Pgbouncer => 3000 + 2000,

@@ -52,7 +52,8 @@ impl Hosts {
         Ok(())
     }
 
-    /// Asks the member itself first, because the Raft leader may still show its report from before the restart.
+    /// Waits until the restarted member serves reads and the cluster is healthy. Asks the member itself first, because the Raft
+    /// leader may still show the member's status from before the restart.
     async fn wait_rejoined(&self, id: MemberId) -> Result<()> {
         let started = Instant::now();
         while !matches!(self.cluster.api_get(id, "/read-only").await, Ok((200, _))) {

@@ -86,7 +86,8 @@ mod tests {
 
     const TIMELINE: Timeline = Timeline { fault_ms: 100, promoted_ms: Some(250), end_ms: 1000 };
 
-    /// One string per worker, one character per 100 ms: `.` is a commit and `x` an error. A row's ID is its time plus its worker.
+    /// Measures fabricated requests. Each worker has one string with one character per 100 ms: `.` is a commit, `x` an error, and
+    /// a space no request. A row's ID is the request's end time in ms plus the worker's index.
     fn measure(workers: [&str; WORKERS as usize], rows: impl IntoIterator<Item = u64>) -> Measurement {
         let mut requests = Vec::new();
         for (worker, history) in (0..).zip(workers) {

@@ -10,7 +10,7 @@ use regent_core::{Epoch, Settings};
 use super::{Fault, Route};
 use crate::workload::Targets;
 
-/// Only guards against a hang, so it is long enough for a reclone on an overloaded machine.
+/// Timeout for each step of the scenario. It only guards against a hang, so it allows for a reclone on an overloaded machine.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A cluster on hosts or on Kubernetes.
@@ -32,7 +32,7 @@ pub(crate) trait Platform {
     /// Waits until a primary serves in a later epoch.
     async fn wait_primary_after(&self, epoch: Epoch) -> Result<ClusterView>;
 
-    /// Injects a fault at the primary of `before`.
+    /// Injects a fault into the primary. `before` is the cluster's status before the fault, and identifies that primary.
     async fn inject(&self, fault: Fault, before: &ClusterView) -> Result<()>;
 
     /// Starts the node that [`Fault::NodeLoss`] stopped. Regent must repair every other fault itself.

@@ -28,7 +28,8 @@ impl Process {
         command
     }
 
-    /// Starts the process with the marker variable of `scratch`, by which the cleanup of an interrupted run finds and kills it.
+    /// Starts the process with the environment variable that marks it as belonging to `scratch`. If the run is interrupted, the
+    /// cleanup finds the process by that variable and kills it.
     pub(super) fn start(name: &str, mut command: Command, scratch: &ScratchDir) -> Result<Self> {
         let [stdout, stderr] = ["out", "log"].map(|extension| scratch.dir().join(name).with_extension(extension));
         command.envs([scratch.marker_env()]).stdin(Stdio::null()).stdout(File::create(&stdout)?).stderr(File::create(&stderr)?);

@@ -50,7 +50,8 @@ pub(super) fn start_pgbouncer(server: SocketAddr, account: &Targets, scratch: &S
     Ok(Proxy { address, process: Process::start(&name, command, scratch)? })
 }
 
-/// Fails if `example` is not in `config`, so that an edited file never points a proxy at an address outside the test.
+/// Replaces the manual's `example` value in `config` with `actual`. Fails if `example` is missing, so that an edited
+/// configuration file never points a proxy at an address outside the test.
 fn replace_example(config: &str, example: &str, actual: &str) -> Result<String> {
     ensure!(config.contains(example), "the proxy's configuration in chaos/apps no longer contains '{example}'");
     Ok(config.replace(example, actual))

@@ -55,7 +55,7 @@ impl Report {
         self.violations(PoolRound::misreported_commits).map_or(Verdict::Passed, Verdict::Failed)
     }
 
-    /// Times out if a pool recovered late. See [`super::Platform::SERVICE_DELAY`].
+    /// Returns `TimedOut` if a pool recovered late or never. For `service_delay`, see [`super::Platform::SERVICE_DELAY`].
     pub(super) fn recovery_verdict(&self, service_delay: Duration) -> Verdict {
         self.violations(|result| result.late_recovery(service_delay)).map_or(Verdict::Passed, Verdict::TimedOut)
     }

@@ -15,7 +15,7 @@ pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(220);
 pub(super) struct Request {
     pub(super) worker: u32,
     pub(super) id: u64,
-    /// Unix time.
+    /// When the request ended, in Unix milliseconds.
     pub(super) ended_ms: u64,
     /// Whether the client was told that the commit succeeded.
     pub(super) committed: bool,

@@ -25,7 +25,7 @@ pub(super) struct Round {
 }
 
 impl Round {
-    /// Returns the round even if it failed, because its writes must still be checked.
+    /// Injects `fault` and waits for recovery. Returns the round even if it failed, because its writes must still be checked.
     pub(super) async fn run(fault: Fault, number: u32, platform: &impl Platform, pools: &mut [Pool]) -> (Self, Result<()>) {
         let mut timeline = Timeline { fault_ms: now_ms(), promoted_ms: None, end_ms: 0 };
         let mut result = inject_and_recover(fault, platform, pools, &mut timeline).await;
@@ -58,7 +58,8 @@ async fn inject_and_recover(fault: Fault, platform: &impl Platform, pools: &mut 
     wait_steady(pools, RECOVERY_TIMEOUT).await
 }
 
-/// Reads from the history when the primary became writable. Polling would notice that late and understate recovery times.
+/// The time at which the primary became writable, according to the cluster's promotion history. Polling would notice the
+/// promotion late, and so understate the pools' recovery times.
 fn promoted_ms(view: &ClusterView) -> Result<u64> {
     let entry = view.history.iter().rfind(|entry| entry.epoch == view.epoch && entry.outcome == Outcome::Served);
     let entry = entry.with_context(|| format!("the history has no promotion for {}", view.epoch))?;

@@ -24,7 +24,8 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// Uses the witness's database port, on which no server listens.
+    /// Starts forwarding connections to the primary. The Service's address is the witness's database port, which is free because
+    /// a witness runs no database server.
     pub(super) fn start(cluster: &Cluster, witness: &Member) -> Result<Self> {
         let nat = Arc::new(Nat::create(cluster, witness, witness.ports.database)?);
         let mut watchers = JoinSet::new();

@@ -11,7 +11,7 @@ use crate::workload::TABLE;
 /// The consumer's position. On PostgreSQL, the replication slot stores it instead.
 pub(super) struct Progress {
     engine: EngineKind,
-    /// Debezium stores its own position.
+    /// Whether the consumer is Debezium. It stores its own position, so the fields below are then unused.
     use_debezium: bool,
     /// MySQL: all completely read transactions.
     gtids: GtidSet,

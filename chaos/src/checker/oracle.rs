@@ -184,7 +184,8 @@ impl Oracle {
         self.tenures.iter().any(|tenure| tenure.member == member && tenure.from_ns <= ack.ended_ns && tenure.to_ns >= ack.sent_ns)
     }
 
-    /// Starts the next tenure of `member` at the time of the reply. Skipped tenures start and end at that time.
+    /// Starts the next tenure of `member` when `ack` was received. Members that were promoted in between get a tenure of zero
+    /// length at that time. Returns `false` if `member` has no further promotion.
     fn start_next_tenure(&mut self, ack: &Attempt, member: u64) -> bool {
         let from = self.current_index.map_or(0, |current| current + 1);
         let Some(next) = (from..self.primary_order.len()).find(|index| self.primary_order[*index] == member) else {

@@ -35,7 +35,7 @@ pub struct MemberCheck<'a> {
     result: RowCheckResult,
 }
 
-/// All offending keys of a table that fits in memory, in ascending order.
+/// The keys of all lost, phantom and duplicate rows (see [`RowCheckResult`]), in ascending order. The table must fit in memory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Discrepancies<K> {
     pub(crate) lost: Vec<K>,
@@ -44,8 +44,8 @@ pub(crate) struct Discrepancies<K> {
 }
 
 impl<K: Copy + Ord> Discrepancies<K> {
-    /// Runs a [`MemberCheck`] with each key's position in sort order as its ID. If `writes` repeats a key, its last outcome
-    /// counts.
+    /// Compares the keys in `rows` with the outcomes in `writes`. [`MemberCheck`] needs numeric IDs, so the keys are numbered in
+    /// sort order. If `writes` repeats a key, its last outcome counts.
     pub(crate) fn find(writes: impl IntoIterator<Item = (K, Outcome)>, mut rows: Vec<K>) -> Self {
         let mut by_key: BTreeMap<K, Outcome> = rows.iter().map(|key| (*key, Outcome::Failed)).collect();
         by_key.extend(writes);
@@ -73,7 +73,7 @@ impl<'a> MemberCheck<'a> {
     /// Adds the member's next ID, in ascending order.
     pub fn add_row(&mut self, id: u64) {
         self.result.row_count += 1;
-        // FNV-1a over whole numbers. It is cheap, and need not be cryptographic.
+        // A variant of FNV-1a that hashes a whole ID at a time. It is cheap, and the fingerprint need not be cryptographic.
         self.result.fingerprint = (self.result.fingerprint ^ id).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(17);
         if id == self.checked_up_to && self.result.row_count > 1 {
             self.result.duplicate += 1;

@@ -31,7 +31,8 @@ pub(crate) struct ServerBinary {
 }
 
 impl Binaries {
-    /// As root, builds a root file system. Other users get the servers on `PATH`.
+    /// Chooses the default binaries: the root file system in `REGENT_ROOTFS`, if that is set. Otherwise it builds a root file
+    /// system when run as root, and uses the servers on `PATH` for other users.
     pub fn for_this_machine(engine: EngineKind) -> Result<Self> {
         if let Some(root) = std::env::var_os("REGENT_ROOTFS") {
             return Ok(Self::Rootfs(root.into()));
@@ -87,7 +88,7 @@ impl Binaries {
         };
         let user = match (&root, rustix::process::getuid().is_root()) {
             (Some(_), _) => Some("regent-db".to_owned()),
-            // The servers refuse to run as root.
+            // Use the UID of `nobody`, because the servers refuse to run as root.
             (None, true) => Some("65534".to_owned()),
             (None, false) => None,
         };

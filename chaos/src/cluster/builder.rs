@@ -19,8 +19,9 @@ use super::scratch::{MARKER_VAR, random_marker};
 use super::slot::{Resources, Slot, runtime_dir};
 use super::{Cluster, command, disk, files, network};
 
-/// Runs in the supervisor's private mount namespace. It mounts the cluster's directory at the same path inside the root file
-/// system, plus `/proc`, `/dev/shm` and optionally a small data volume. The cached root file system stays unchanged.
+/// Prepares the servers' root file system (their chroot). It mounts the cluster's directory at the same path inside it, plus
+/// `/proc`, `/dev/shm` and optionally a small data volume. The script runs in the supervisor's private mount namespace, so the
+/// cached root file system stays unchanged.
 pub(super) const MOUNT_SCRIPT: &str = r#"set -e
 root=$1 base=$2 volume=$3 mib=$4; shift 4
 if [ -n "$volume" ]; then
@@ -49,7 +50,7 @@ pub enum Profile {
     Fast,
     /// Lease 10 s.
     Slow,
-    /// A lease of three seconds and no stall tolerance, as in clusters from before 0.2.
+    /// Lease 3 s, with `stall_tolerance_ms` set to 0, as in clusters created before Regent 0.2.
     Classic,
 }
 
@@ -263,8 +264,8 @@ impl Builder {
         self
     }
 
-    /// `Some(0)` turns flow control off. Setting 0 in [`Settings`] does not, because 0 is not serialized, and a new cluster then
-    /// uses its default limit.
+    /// Sets the replica backlog at which commits are throttled. `Some(0)` turns throttling off. Setting 0 in [`Settings`] does
+    /// not, because 0 is not serialized, and a new cluster then uses its default limit.
     #[must_use]
     pub(crate) fn max_backlog_ms(mut self, limit: Option<u64>) -> Self {
         self.max_backlog_ms = limit;
@@ -415,8 +416,8 @@ fn member_commands(
             vec!["nsenter".into(), format!("--net=/run/netns/{}", layout.namespace(member)).into()]
         }
     };
-    // Children die with this process, however it exits. A separate session gives each its own CPU share, as in a container or
-    // systemd unit.
+    // `--pdeathsig` kills the children when this process exits, for whatever reason. `setsid` puts each child in a separate
+    // session, which gives it its own CPU share, as in a container or systemd unit.
     let wrapper: Vec<OsString> = ["setsid", "setpriv", "--pdeathsig", "KILL"].map(OsString::from).to_vec();
     let disk = if disks { disk::command_prefix(layout, member) } else { Vec::new() };
     let (user, mut agent_wrapper) = (AGENT_UID.to_string(), wrapper.clone());

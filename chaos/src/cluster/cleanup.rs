@@ -17,7 +17,8 @@ use super::restarter::Restarter;
 use super::slot::{Resources, Slot};
 use super::{disk, network};
 
-/// Only guards against a hang. It is long because a killed process that waits for a slow disk exits late.
+/// Time for processes to exit after SIGKILL. It only guards against a hang, and is long because a killed process that waits for a
+/// slow disk exits late.
 const KILL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct Teardown {
@@ -43,7 +44,7 @@ impl Teardown {
         Ok(teardown)
     }
 
-    /// Only the first call has an effect.
+    /// Registers the restarters that the teardown must shut down. Only the first call has an effect.
     pub(crate) fn set_restarters(&self, restarters: Vec<Restarter>) {
         let _already_set = self.restarters.set(restarters);
     }

@@ -32,7 +32,8 @@ pub(crate) fn run_verbose(mut command: Command) -> Result<String> {
     String::from_utf8(output.stdout).with_context(|| format!("read what `{line}` printed"))
 }
 
-/// Retries on "Text file busy". A child forked by another thread holds the binary's write descriptor until it calls exec.
+/// Runs the command, and retries on "Text file busy". That error occurs if another thread forked while the binary was being
+/// written: the forked child keeps the binary open for writing until it calls exec.
 fn output_with_retry(command: &mut Command) -> io::Result<Output> {
     let deadline = Instant::now() + FILE_BUSY_TIMEOUT;
     loop {

@@ -45,7 +45,7 @@ pub(crate) fn create(layout: &Layout, member: &Member) -> Result<()> {
     new_boot_id(layout, member)
 }
 
-/// The command prefix for the member's agent and supervisor.
+/// The command prefix that runs the member's agent or supervisor through [`BOOT_SCRIPT`], so that it sees the member's boot ID.
 pub(crate) fn command_prefix(layout: &Layout, member: &Member) -> Vec<OsString> {
     let mut argv =
         ["unshare", "--mount", "--propagation", "private", "sh", "-c", BOOT_SCRIPT, "boot"].map(OsString::from).to_vec();

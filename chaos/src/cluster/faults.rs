@@ -138,7 +138,7 @@ impl Cluster {
         self.signal(id, component, Signal::CONT)
     }
 
-    /// Fails if the component is not running.
+    /// Sends `signal` to one component of a member. Fails if the component is not running.
     pub fn signal(&self, id: MemberId, component: Component, signal: Signal) -> Result<SignalledProcesses> {
         let restarter = match component {
             Component::Agent => self.agent_restarter(id)?,
@@ -162,7 +162,7 @@ impl Cluster {
         Ok(self.server_finder(id)?.processes().iter().map(|process| process.pid).collect())
     }
 
-    /// The PIDs of a member's running supervisor: the outer process, and its child in a separate namespace.
+    /// The PIDs of a member's running supervisor: the process that the test started, and its child in a separate PID namespace.
     pub fn supervisor_pids(&self, id: MemberId) -> Result<Vec<i32>> {
         let ServerFinder { supervisor_pid: supervisor, regent_binary: regent, .. } = self.server_finder(id)?;
         let inner = super::processes::descendants(supervisor).into_iter().filter(|process| process.runs_binary(&regent));
@@ -373,7 +373,7 @@ impl CrashLoop {
         self.kills.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of kills.
+    /// Stops killing the server, and returns the number of kills.
     pub fn stop(mut self) -> u32 {
         self.stop_thread();
         self.kill_count()

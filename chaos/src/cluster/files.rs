@@ -173,7 +173,8 @@ fn member_config(layout: &Layout, member: &Member, members: &[Value], settings: 
     config
 }
 
-/// Omits default values, because other versions of the agent may not know those settings.
+/// The `settings` section of the configuration file. Omits default values, because other versions of the agent may not know those
+/// settings.
 pub(crate) fn initial_settings(settings: &Settings, max_backlog_ms: Option<u64>) -> Result<Value> {
     let as_value = |settings: &Settings| serde_json::to_value(settings).context("write the cluster's settings");
     let (mut value, defaults) = (as_value(settings)?, as_value(&super::Profile::Default.settings())?);

@@ -13,7 +13,8 @@ pub(crate) const PORTS_PER_SLOT: u16 = 60;
 const PORTS_PER_MEMBER: u16 = 10;
 /// A slot has ports for this many members.
 pub(crate) const MEMBERS_MAX: usize = 6;
-/// With network namespaces each member has its own address, so ports may repeat.
+/// The maximum number of members with network namespaces. It is higher because each member has its own address, so members can
+/// use the same ports.
 pub(crate) const NETNS_MEMBERS_MAX: usize = 30;
 
 /// Network isolation between members.

@@ -60,7 +60,8 @@ impl Cluster {
             .with_context(|| format!("ask the agent of {id} at {}", member.api_address()))
     }
 
-    /// The agents' status view with the highest epoch. Prefers the Raft leader's, because only it gets every member's reports.
+    /// Asks all agents for the cluster's status, and returns the view with the highest (generation, epoch). On a tie it prefers
+    /// the Raft leader's view, because only the leader gets every member's reports.
     ///
     /// # Errors
     /// If no agent replies. The message lists each agent's error.

@@ -175,7 +175,8 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The child's parent-death signal is tied to this thread, so the thread must outlive the child.
+    /// Starts the process, and restarts it after each exit until shutdown. The kernel sends the parent-death signal when the
+    /// thread that spawned the child exits, so this thread must outlive the child.
     fn restart_loop(&self) {
         while self.wait_until_unpaused() {
             match self.spawn() {

@@ -22,7 +22,7 @@ pub struct ScratchDir {
 }
 
 impl ScratchDir {
-    /// The directory has a short path, and is accessible to every user.
+    /// Creates the directory. It has a short path, and is accessible to every user.
     pub fn new() -> Result<Self> {
         let runtime = runtime_dir();
         let slot = Slot::acquire(&runtime, &runtime)?;

@@ -44,8 +44,9 @@ pub(crate) struct Resources {
 }
 
 impl Slot {
-    /// Takes the first free slot, and removes what a killed run left in it. All clusters of a user share `lock_dir` whatever
-    /// their `parent`, because ports and bridge names are machine-wide.
+    /// Takes the first free slot, and removes what a killed run left in it. The cluster's directory will be in `parent`. All
+    /// clusters of a user must use the same `lock_dir`, even if `parent` differs, because ports and bridge names are
+    /// machine-wide.
     pub(crate) fn acquire(lock_dir: &Path, parent: &Path) -> Result<Self> {
         ensure_owned_dir(lock_dir)?;
         ensure_owned_dir(parent)?;

@@ -1,8 +1,10 @@
-//! History of pod IP addresses. A PostgreSQL server is identified by its address, but pods can swap addresses after a power cut.
+//! Records which member had which pod IP address over time. The log of test writes identifies a PostgreSQL server by its address,
+//! but pods can swap addresses after a power cut.
 
 use std::collections::BTreeMap;
 
-/// Maps from numeric IP address to member ID, oldest first. Each is paired with its start time, in ns since the write log began.
+/// Snapshots of the members' addresses, oldest first. Each has its start time, in ns since the log of test writes began, and a
+/// map from numeric IP address to member ID.
 #[derive(Debug, Default)]
 pub(super) struct AddressHistory(Vec<(u64, BTreeMap<u64, u64>)>);
 
@@ -12,7 +14,8 @@ impl AddressHistory {
         self.0.push((since_ns, owners));
     }
 
-    /// The member that had `address` at `at_ns`: its last owner until then, or else its first later owner.
+    /// The member that had `address` at `at_ns`, according to the latest snapshot up to that time that lists the address. If
+    /// there is none, the first later snapshot that lists it is used.
     pub(super) fn owner(&self, address: u64, at_ns: u64) -> Option<u64> {
         let (earlier, later) = self.0.split_at(self.0.partition_point(|(since, _)| *since <= at_ns));
         earlier.iter().rev().chain(later).find_map(|(_, owners)| owners.get(&address).copied())

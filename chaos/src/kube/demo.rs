@@ -81,7 +81,8 @@ pub async fn run(options: Options) -> Result<Verdict> {
         "A writer sends one row every 2 ms through the ClusterIP of {}-primary, {}.\n",
         options.cluster, demo.testbed.service
     );
-    // Faults alternate, so that each meets the state left by the previous one, and recreated pods reset the kubelet's backoff.
+    // Cycle through the faults instead of repeating each one. Each fault then hits the state that the previous one left, and the
+    // faults that recreate pods reset the kubelet's restart backoff.
     'all: for number in 1..=options.rounds {
         for fault in &faults {
             if !demo.run_round(*fault, number, &options).await {
@@ -96,7 +97,7 @@ pub async fn run(options: Options) -> Result<Verdict> {
     if demo.stop.is_cancelled() {
         bail!("interrupted by a signal: no rows were compared, and the faults were reverted");
     }
-    // Data that could not be compared may be lost, so even a timeout fails here.
+    // Treat even a timeout as a failure here, because a lost write would go unnoticed if the rows were not compared.
     let verdict = demo.finish(&options).await.unwrap_or_else(|error| Verdict::Failed(format!("{error:#}")));
     Ok(verdict.and(Verdict::of(writer_result)))
 }

@@ -21,7 +21,7 @@ use crate::ensure_in_time;
 
 /// Time for the controller to scale down or up.
 const SCALE_TIMEOUT: Duration = Duration::from_secs(310);
-/// A stopping API server may wait a minute for running requests.
+/// Time for the API server to stop. It may wait a minute for running requests.
 const API_STOP_TIMEOUT: Duration = Duration::from_secs(90);
 /// The tag that the scripts give Regent's image for upgrade tests.
 const NEXT_IMAGE: &str = "regent:next";
@@ -50,7 +50,7 @@ enum Undo {
     Nothing,
     PowerOn(Vec<String>),
     Uncordon(String),
-    /// On a local test cluster, released volumes must be made available again explicitly.
+    /// Make released PersistentVolumes available again, because a local test cluster does not provision new ones.
     RecycleVolumes,
     StartApi,
     /// Scale the controller back to this many replicas.
@@ -132,7 +132,7 @@ impl<'a> Injection<'a> {
                 testbed.wait_view(pods, ("a cluster of one member", ROLLOUT_TIMEOUT), problem).await.map(drop)
             }
             Fault::ApiDown => self.stop_api().await,
-            Fault::ApiDownKill => self.kill_without_api().await,
+            Fault::ApiDownKill => self.kill_server_while_api_is_down().await,
             Fault::WebhookDown => {
                 scale_controller(testbed, options, 0).await?;
                 delete_pod(testbed, pod, &[]).await
@@ -193,7 +193,7 @@ impl<'a> Injection<'a> {
     }
 
     /// Kills the database server after every agent has failed to reach the API server several times.
-    async fn kill_without_api(&self) -> Result<()> {
+    async fn kill_server_while_api_is_down(&self) -> Result<()> {
         let delay = self.testbed.settings.quorum_timeout() * 3;
         if self.testbed.kubectl.local_cluster().is_some() {
             self.stop_api().await?;

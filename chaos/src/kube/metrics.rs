@@ -16,7 +16,7 @@ const PHASES: [(&str, &str); 3] = [
 /// The content of the JSON report.
 #[derive(Debug, Serialize)]
 pub(super) struct Metrics<'a> {
-    /// Flattened, to match the reports of `demo` and `soak`.
+    /// The general results. They are flattened, so that the JSON has the same layout as that of `regent-chaos demo` and `soak`.
     #[serde(flatten)]
     report: &'a Report,
     /// Keyed by fault kind (or `all`), then by phase.

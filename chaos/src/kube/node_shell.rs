@@ -85,8 +85,9 @@ fn pod_spec(name: &str, image: &str, node: &str, pull_secrets: &Value) -> Value 
     }})
 }
 
-/// Prints two lines for each process of a pod: its `stat`, and its tab-separated arguments. It uses only `tr`, one of the few
-/// tools in all database images. Systemd cgroups spell the pod's uid with underscores.
+/// A script that prints two lines for each process of a pod: its `stat`, and its tab-separated arguments. Besides shell builtins
+/// it uses only `tr`, one of the few tools in all database images. It also matches the pod's UID with underscores instead of
+/// hyphens, because systemd spells cgroup names that way.
 fn process_list_script(uid: &str) -> String {
     let systemd_uid = uid.replace('-', "_");
     format!(

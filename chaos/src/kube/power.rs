@@ -20,7 +20,8 @@ pub(super) struct PowerControl {
     api: Script,
     /// Recycles released volumes on a local test cluster. Other clusters provision new volumes themselves.
     volumes: Script,
-    /// Scripts keep running when their caller is cancelled. They must finish before the fault is reverted.
+    /// Tracks running scripts, which continue even if the future that started them is cancelled. They must finish before the
+    /// fault is reverted.
     running_scripts: TaskTracker,
 }
 

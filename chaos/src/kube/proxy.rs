@@ -27,7 +27,8 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    /// Listens on a private socket, because any client gets the permissions of the kubeconfig.
+    /// Starts the proxy on a Unix socket that only the current user can access, because any client of the proxy gets the
+    /// permissions of the kubeconfig.
     pub(super) fn start() -> Result<Self> {
         let dir = std::env::temp_dir().join(format!("regent-kube-proxy-{}", std::process::id()));
         DirBuilder::new().mode(0o700).create(&dir).with_context(|| format!("create the folder {}", dir.display()))?;
