@@ -1,5 +1,6 @@
-//! The baseline: the same servers and durability, failed over by a script that knows the failing server and its successor in
-//! advance and has its connections open. This is the lower bound; any extra time is the cost of consensus and safety.
+//! The baseline: a scripted failover without agents, with the same servers and durability as the Regent cluster. The script knows
+//! the failing server and its successor in advance, and has its connections open. Its downtime is the lower bound; any extra time
+//! is the cost of consensus and safety.
 //!
 //! ```text
 //!   kill the primary ──► writer's connection breaks ──► promote replica A    ─┐
@@ -137,7 +138,7 @@ impl Servers {
         Ok(servers)
     }
 
-    /// Brings a killed server back as a replica of another.
+    /// Starts server `index`, which is not running, as a replica of `primary`.
     async fn rejoin(&mut self, index: usize, primary: usize) -> Result<()> {
         self.reap(index)?;
         let upstream = self.server(primary).port;

@@ -60,7 +60,7 @@ impl MemberCost {
 pub(crate) async fn measure(cluster: &Cluster, duration: Duration) -> Result<Vec<Footprint>> {
     let mut processes = Vec::new();
     for member in cluster.database_members() {
-        // SIGCONT does nothing to a running process. It is sent only to get the PID.
+        // `thaw` sends SIGCONT, which does nothing to a running process. It is called only to get the PID.
         let agent = cluster.thaw(member.id, Component::Agent)?.pids;
         for (pids, name) in [(agent, "agent"), (cluster.supervisor_pids(member.id)?, "supervisor")] {
             processes.extend(pids.into_iter().map(|pid| (format!("{} {name}", member.name), pid)));

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::footprint::{self, MemberCost};
 
-/// Long, because members clone one after the other.
+/// How long to wait for a healthy cluster. It is long because members clone one after the other.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(600);
 /// Applies to each login and each statement.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);

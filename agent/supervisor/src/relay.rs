@@ -28,7 +28,7 @@ use crate::files::{no_follow, remove, sync_dir, write_durably};
 /// Base name of the relay logs: `--relay-log`.
 pub const RELAY_LOG: &str = "relay";
 
-/// The applier's position: a line count, the relay log's name, …
+/// The file that stores the applier's position. Its first line is a line count, and its second names the current relay log.
 const INFO_FILE: &str = "relay-log.info";
 
 /// The size of a log's magic bytes. A newly created log may lack them, and the server then opens neither it nor any later log.

@@ -21,7 +21,7 @@ use crate::protocol::RpcReply;
 
 /// The suffix of a restore's output directory.
 const RESTORED: &str = ".restored";
-/// Records a directory's data incarnation. A clone of another member may lack it.
+/// The file that records a directory's data incarnation. A directory cloned from another member may lack this file.
 const INCARNATION_FILE: &str = ".regent-life";
 
 /// Replaces data incarnation `from` with `to`. See [`crate::protocol::Job::TakeIn`].

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 
-/// Carries the sandbox from the requester to `regent launch`.
+/// The environment variable that passes the [`Sandbox`], as JSON, to `regent launch`, which executes the server or tool.
 const SANDBOX_VAR: &str = "REGENT_SANDBOX";
 /// The bits of a socket type that are not flags.
 const SOCKET_TYPE_MASK: u64 = 0xf;
@@ -54,7 +54,7 @@ pub(crate) fn enter_requested() -> Result<(), Error> {
 }
 
 impl Sandbox {
-    /// The environment variable that requests this sandbox for a start or a tool.
+    /// The environment variable that requests this sandbox when the supervisor starts a server or a tool.
     #[must_use]
     pub fn variable(&self) -> (String, String) {
         // If serialization fails, the empty value makes the launch fail rather than run without a sandbox.

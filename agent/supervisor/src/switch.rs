@@ -7,7 +7,8 @@
 //!     armed            SIGSTOP       SIGKILL unless it has stopped              SIGKILL
 //! ```
 //!
-//! A new deadline for the same epoch resumes a suspended server.
+//! `e` is the epoch and `d` is the deadline. The kill budget is the time allowed for killing the server. A new deadline for the
+//! same epoch resumes a suspended server.
 //!
 //! Epochs only increase. Once the switch has fired for an epoch, it is never armed for that epoch again, because an epoch is one
 //! uninterrupted period in which one server is writable. A server exit does not disarm the switch, because the agent that starts
@@ -39,7 +40,7 @@ use state::{State, Suspension};
 /// remaining time, so it is on time even if a lease clock runs a third faster than the clock that times the sleep.
 const FINAL_SLEEP: Duration = Duration::from_millis(50);
 
-/// Without a PID namespace: how many kill passes over `/proc` the switch makes itself.
+/// Without a PID namespace, the switch scans `/proc` and kills the descendants that it finds, at most this many times.
 const KILL_PASSES: usize = 20;
 const KILL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -48,7 +49,7 @@ const KILL_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) struct DeadManSwitch {
     scope: KillScope,
     state: Mutex<State>,
-    /// On `CLOCK_BOOTTIME`: also ends the wait when the machine wakes from a suspend.
+    /// A timerfd on `CLOCK_BOOTTIME`. It also wakes the switch's thread if the deadline passed while the machine was suspended.
     timer: OwnedFd,
     /// Wakes the switch's thread.
     thread_waker: Waker,
@@ -104,7 +105,7 @@ impl DeadManSwitch {
         Ok(())
     }
 
-    /// The suspended server has stopped, so it need not be killed at the deadline.
+    /// Records that the suspended server has stopped, so it need not be killed at the deadline.
     pub(crate) fn confirm_suspension(&self) {
         if let Some(suspension) = &mut self.lock().suspension {
             suspension.confirmed = true;
@@ -175,7 +176,8 @@ impl DeadManSwitch {
         self.scope.kill_pass(None)
     }
 
-    /// The thread's loop: waits for the deadline on the earlier clock, then fences. A late wake-up fences at once.
+    /// The thread's loop: waits until fencing is due on either clock, then fences the server. If the thread wakes late, it fences
+    /// at once.
     fn watch(&self) {
         loop {
             let wait = {
@@ -226,7 +228,8 @@ impl DeadManSwitch {
         self.main_waker.wake();
     }
 
-    /// Without its timer the switch would sleep through a suspend of the machine.
+    /// Sets the timer to expire at `due`, or cancels it. The thread needs the timer because its `poll` timeout does not count the
+    /// time for which the machine is suspended.
     fn set_timer(&self, due: Option<Clocks>) -> Result<(), Error> {
         let at_ns = due.map_or(0, |due| due.boot_ns.max(1));
         let value =

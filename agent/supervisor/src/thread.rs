@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 
-/// Enough for all threads here, and small because the memory is locked.
+/// Enough for each of the supervisor's threads. It is small because the supervisor locks its memory with `mlockall`.
 const STACK_SIZE: usize = 256 << 10;
 
 /// Starts a named thread that lives as long as the process.

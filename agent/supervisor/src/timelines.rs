@@ -1,4 +1,4 @@
-//! PostgreSQL: placeholder history files for skipped timelines.
+//! PostgreSQL: placeholder history files that make a promotion skip timeline IDs.
 //!
 //! A promoted server takes the first timeline ID that has no history file. Servers that are promoted independently would take the
 //! same ID, and not even PostgreSQL could tell their histories apart. So each epoch (one primary's term) has its own ID, and a
@@ -10,12 +10,12 @@
 //! ```
 //!
 //! To the server, a placeholder is a timeline that forked from timeline 1 before any record. The server never switches to a
-//! placeholder, and must not find one as the newest timeline at startup. So placeholders that no real timeline follows are
+//! placeholder, and must not find one as the newest timeline at startup. So placeholders above the newest real timeline are
 //! removed before a start. A placeholder has one entry, because archive tools treat a history without entries as corrupt.
 //!
-//! The history file of a timeline without any received WAL is removed too. A receiver fetches that file first. At the next start
-//! the server would target that timeline, even if its own history has diverged from it. It would then fail to start, or replay
-//! too far. The file is fetched again later.
+//! The history file of a timeline without any received WAL is removed too. A WAL receiver fetches that file before the timeline's
+//! WAL. At the next start the server would target that timeline, even if its own history has diverged from it. It would then fail
+//! to start, or replay too far. The file is fetched again later.
 
 use std::io::Read as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -68,7 +68,8 @@ pub fn placeholder() -> String {
     format!("{MARKER_LINE}{DUMMY_ENTRY}")
 }
 
-/// Makes the archiver skip these files. Segments then count as archived. History files do not, and are offered again after a crash.
+/// Makes the archiver skip these files. Segments then count as archived. History files only lose their `.ready` file, so they are
+/// queued for archiving again after a crash.
 ///
 /// # Errors
 /// A name is not that of a WAL file, or a file cannot be renamed or removed.
@@ -88,8 +89,8 @@ pub fn skip_archiving(pg_wal: &Path, names: &[String]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Durably creates identical files in one directory. All but one are hard links, because a promotion is waiting and disks may be
-/// slow. They must not be modified in place: see [`unshare_placeholders`].
+/// Durably creates identical files in one directory. All but one are hard links, because syncing each file on a slow disk would
+/// delay the promotion. The files must not be modified in place: see [`unshare_placeholders`].
 fn write_linked(paths: &[PathBuf], text: &str, owner: &Account) -> Result<(), Error> {
     let Some((mut written, others)) = paths.split_first() else { return Ok(()) };
     write_durably(written, text, Some(owner))?;

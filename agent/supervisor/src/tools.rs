@@ -13,7 +13,7 @@ use crate::protocol::Tool;
 /// Searched after PATH, because container images often have an incomplete PATH.
 const FALLBACK_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Each version has its directory here, with `bin` in it.
+/// Debian installs the binaries of each PostgreSQL version in `<version>/bin` under this directory.
 const DEBIAN_POSTGRES: &str = "/usr/lib/postgresql";
 
 /// The shell script that runs the user's init scripts.
@@ -99,7 +99,7 @@ fn path_dirs() -> Vec<PathBuf> {
     path.split(':').chain(FALLBACK_PATH.split(':')).filter(|dir| dir.starts_with('/')).map(PathBuf::from).collect()
 }
 
-/// The newest version first.
+/// The `bin` directories of Debian's PostgreSQL packages, newest version first.
 fn debian_dirs(options: &Options) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(options.host_path(Path::new(DEBIAN_POSTGRES))) else { return Vec::new() };
     let mut versions: Vec<u32> = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect();

@@ -48,7 +48,7 @@ impl UsageMeter {
 }
 
 fn measure() -> Option<Usage> {
-    // Not `getpid`: `/proc` may belong to an outer PID namespace.
+    // Take the PID from `/proc/self` rather than `getpid`, because `/proc` may belong to an outer PID namespace.
     let own = Pid::from_raw(fs::read_link("/proc/self").ok()?.to_str()?.parse().ok()?)?;
     let (mut ticks, mut private, mut shared) = (cpu_ticks(own), 0, 0);
     for process in proc_fs::descendants(own) {
@@ -100,7 +100,7 @@ fn cgroup_limits(groups: &[PathBuf]) -> (Option<f64>, Option<u64>) {
     (cpu.reduce(f64::min), cgroup::memory_limit(groups))
 }
 
-/// Empty if the process has ended or the cgroup controller is absent.
+/// Reads a `/proc` or cgroup file. Returns an empty string if the process has ended or the cgroup controller is absent.
 fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }

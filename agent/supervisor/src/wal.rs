@@ -1,10 +1,10 @@
 //! PostgreSQL: repairs a partly received first segment of a timeline.
 //!
-//! A standby that switches to a new timeline receives the segment with the fork again from its start, into a file named for the
-//! new timeline. If the primary dies before the fork is reached, that file hides the complete one of the old timeline. A
-//! promotion then panics ("invalid magic number 0000 in WAL segment"), and a restart ends its replay *before records that this
-//! server has acknowledged*. (Known on pgsql-hackers since December 2025, "Startup PANIC on standby promotion due to zero-filled
-//! WAL segment", and not fixed in PostgreSQL 15 to 18.)
+//! A standby that switches to a new timeline receives the segment that contains the fork point again from its start, into a file
+//! named for the new timeline. If the primary dies before it has sent that segment up to the fork, that file hides the complete
+//! one of the old timeline. A promotion then panics ("invalid magic number 0000 in WAL segment"), and a restart ends its replay
+//! *before records that this server has acknowledged*. (Known on pgsql-hackers since December 2025, "Startup PANIC on standby
+//! promotion due to zero-filled WAL segment", and not fixed in PostgreSQL 15 to 18.)
 //!
 //! ```text
 //!   00000007…03   ████████████████│             up to the fork: received, replayed, acknowledged
@@ -112,7 +112,7 @@ pub(crate) fn timelines_with_wal(pg_wal: &Path) -> Result<BTreeSet<u32>, Error> 
     Ok(list(pg_wal)?.0.into_iter().map(|segment| segment.timeline).collect())
 }
 
-/// The segments, and the timelines that have a history.
+/// The segments, and the timelines that have a history file.
 fn list(pg_wal: &Path) -> Result<(BTreeSet<SegmentName>, BTreeSet<u32>), Error> {
     let (mut segments, mut histories) = (BTreeSet::new(), BTreeSet::new());
     let entries = match fs::read_dir(pg_wal) {
@@ -148,9 +148,9 @@ pub fn parse_history(text: &str) -> Result<Vec<(u32, u64)>, String> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let mut ancestors: Vec<(u32, u64)> =
         lines.map(|line| ancestor(line).ok_or_else(|| line.to_owned())).collect::<Result<_, _>>()?;
-    // A server that fetched only a timeline's history file, and is promoted before that timeline's fork, records both forks. That
-    // timeline then ends before it begins, and its parent's WAL beyond that point is not part of this history. So cap each fork
-    // LSN at the next one.
+    // A server may fetch the history file of timeline T, and be promoted before it has replayed up to the start of T. Its new
+    // history file then lists T as ending before it begins. The WAL of T's parent beyond the promotion is not part of this
+    // history. So cap each fork LSN at the next one.
     for at in (1..ancestors.len()).rev() {
         ancestors[at - 1].1 = ancestors[at - 1].1.min(ancestors[at].1);
     }
@@ -161,7 +161,7 @@ pub fn parse_history(text: &str) -> Result<Vec<(u32, u64)>, String> {
 fn read_history(path: &Path) -> Result<Vec<(u32, u64)>, Error> {
     let mut bytes = Vec::new();
     open(path, false)?.take(HISTORY_MAX).read_to_end(&mut bytes).map_err(Error::path("read", path))?;
-    // The last column may have any encoding.
+    // Decode lossily, because the last column (the reason for the timeline switch) may have any encoding.
     Ok(parse_history(&String::from_utf8_lossy(&bytes)).unwrap_or_default())
 }
 
@@ -215,7 +215,7 @@ fn open(path: &Path, write: bool) -> Result<File, Error> {
         .map_err(Error::path("open", path))
 }
 
-/// A WAL segment file. It is read page by page, because the supervisor's memory is small and locked.
+/// A WAL segment file. It is read page by page, because the supervisor locks its memory (`mlockall`) and must use little.
 struct Segment<'p> {
     path: &'p Path,
     file: File,

@@ -53,7 +53,7 @@ impl Worker {
         Ok(Self { tasks, results })
     }
 
-    /// The caller must have taken the previous task's result.
+    /// Sends `task` to the worker thread. The previous task's result must have been collected with [`Self::take_result`].
     pub(crate) fn submit(&self, task: Task) {
         self.tasks.try_send(task).expect("one task at a time, and the thread lives as long as the process");
     }

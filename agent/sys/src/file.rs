@@ -45,7 +45,8 @@ pub fn create_shared(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Never opens an existing file: it may be a link that another user has put there.
+/// Removes any file at `path` and creates a new one. An existing file is never opened, because it may be a link that another user
+/// has put there.
 fn create(path: &Path, mode: u32) -> io::Result<File> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),

@@ -1,7 +1,7 @@
 //! `std::fs` for code that may run as root in directories that other users can write.
 //!
-//! Root never passes such a path to the kernel. It opens one component after the other without following links, and then acts on
-//! the handle, so a concurrent rename changes nothing. In a directory that another user can write:
+//! As root, this module resolves paths in such directories itself. It opens one component after the other without following
+//! links, and then acts on the handle, so a concurrent rename changes nothing. In a directory that another user can write:
 //!
 //! * A symbolic link must lead to that user's own files. A `pg_wal` on another disk does, and `/etc/shadow` does not.
 //! * A hard link to another user's private file is refused.
@@ -9,8 +9,9 @@
 //!
 //! A path that is read from such a user's file is as dangerous as a link, and must pass [`resolve_untrusted`].
 //!
-//! Other users get the behaviour of `std::fs`, because the kernel checks their permissions. [`metadata`] is not guarded: it opens
-//! nothing. The `clippy.toml` of this crate forbids the unguarded functions in every crate that links to it.
+//! Processes that are not root get the behaviour of `std::fs`, because the kernel checks their permissions. [`metadata`] is not
+//! guarded: it opens nothing. The `clippy.toml` of this crate forbids the unguarded functions here, and in every crate that has a
+//! symlink to that file.
 
 #![allow(clippy::disallowed_methods, reason = "this module wraps them")]
 
@@ -147,7 +148,8 @@ pub fn hard_link(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()>
     std::fs::hard_link(pin_name(from.as_ref())?, pin_name(to.as_ref())?)
 }
 
-/// Creates a symlink as the directory's owner, who could otherwise move a root-owned link to where root trusts it.
+/// Creates a symlink that belongs to the directory's owner. If root owned the link, that user could move it to a place where root
+/// trusts it.
 pub fn symlink(target: impl AsRef<Path>, link: impl AsRef<Path>) -> io::Result<()> {
     let (target, link) = (target.as_ref(), pin_name(link.as_ref())?);
     as_owner_of(&metadata(link.as_ref().with_file_name("."))?, || std::os::unix::fs::symlink(target, &link))?
@@ -174,12 +176,13 @@ pub fn lchown(path: impl AsRef<Path>, uid: Option<u32>, gid: Option<u32>) -> io:
 
 /// See [`UnixListener::bind`].
 pub fn bind(path: &Path) -> io::Result<UnixListener> {
-    // Clients may need the real path, so it must fit into a socket address too.
+    // Root binds through a short `/proc/self/fd` path. Clients may need the real path, so check that it fits a socket address.
     std::os::unix::net::SocketAddr::from_pathname(path)?;
     UnixListener::bind(pin_name(path)?)
 }
 
-/// Runs `work` with the user and group of a file, if this process is root. Linux keeps these IDs per thread.
+/// Runs `work` with the user and group of a file, if this process is root. `work` gets its own thread: Linux keeps these IDs per
+/// thread, so the rest of the process stays root.
 pub fn as_owner_of<T: Send>(file: &Metadata, work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let (uid, gid) = (Uid::from_raw(file.uid()), Gid::from_raw(file.gid()));
     let switch_and_work = || {

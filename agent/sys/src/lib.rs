@@ -10,6 +10,6 @@ pub mod file;
 pub mod fs;
 pub mod port;
 
-// Only `regentctl` runs on other operating systems.
+// Outside Linux, where only `regentctl` runs, `std::fs` replaces this crate's `fs` module.
 #[cfg(not(target_os = "linux"))]
 use std::fs;

@@ -1,7 +1,8 @@
 //! A TCP port probe that the listening program does not see.
 //!
 //! MySQL and MariaDB count a connection that ends before the login toward `max_connect_errors`, and then block the host. So the
-//! probe holds back the last ACK of the TCP handshake and sends a reset instead. The server's `accept` never returns it.
+//! probe holds back the last ACK of the TCP handshake and sends a reset instead. The server's `accept` never returns this
+//! connection.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};

@@ -19,8 +19,9 @@ use super::{POLL_INTERVAL, STEP_TIMEOUT};
 /// User and group of the servers in the root file system.
 const SERVER_UID: u32 = 999;
 
-/// Runs as root in new namespaces, which end with their first process. The server's directory is mounted at `/regent`. Linux
-/// divides CPU time among process sessions first, so `setsid` gives each server its own, as under Regent.
+/// Starts a command in the engine's root file system. The script runs as root in new namespaces, which end with their first
+/// process. The server's directory is mounted at `/regent`. Linux divides CPU time among process sessions first, so `setsid`
+/// gives each server its own session, as under Regent.
 const CHROOT_SCRIPT: &str = r#"set -e
 root=$1 dir=$2; shift 2
 mount --bind "$dir" "$root/regent"
@@ -138,7 +139,7 @@ impl Servers {
         self.servers[index].reap()
     }
 
-    /// The database of the account `floor`, whose password is its name.
+    /// The database that `floor`, the baseline's superuser, connects to.
     fn database(&self) -> &'static str {
         if self.engine == EngineKind::Postgres { "postgres" } else { "floor" }
     }
@@ -160,7 +161,7 @@ impl Servers {
 
     fn chroot_command(&self, dir: &Path, args: &[String]) -> Command {
         let mut command = Command::new("unshare");
-        // If libpq cannot read the home directory, it silently connects without TLS.
+        // Set `HOME`, because libpq silently connects without TLS if it cannot read the home directory.
         command.envs([self.scratch.marker_env()]).env("HOME", "/regent");
         command.args(["--mount", "--propagation", "private", "--pid", "--fork", "--kill-child", "--ipc"]);
         command.args(["sh", "-c", CHROOT_SCRIPT, "enter"]).arg(&self.root).arg(dir).args(args);

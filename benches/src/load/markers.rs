@@ -1,5 +1,5 @@
-//! Marker rows that show when replicas have applied a run's writes. The benchmark waits for them, or lagging replicas would leave
-//! the CPUs to their primary and do their work during the next run.
+//! Marker rows that show when replicas have applied a run's writes. The benchmark waits for each marker. Otherwise lagging
+//! replicas would leave the CPUs to their primary and do their work during the next run.
 
 use std::time::{Duration, Instant};
 

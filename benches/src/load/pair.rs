@@ -101,8 +101,9 @@ impl PairBench<'_> {
         Ok(Some(Run::from_output(output, state.slices.running_time_within(output.duration()), state.catch_up, proxy)))
     }
 
-    /// `None` means an uninterrupted run. Mixed workloads through proxies need that: both use the same rows, and clients
-    /// suspended in a transaction would keep their locks.
+    /// The length of a time slice for `side`, or `None` for an uninterrupted run. Mixed workloads through proxies always run
+    /// uninterrupted: the clients of both proxies use the same rows, and clients suspended in a transaction would keep their
+    /// locks.
     fn slice_length(self, side: &Side) -> Option<Duration> {
         let would_lock = side.proxy.is_some() && self.workload == WorkloadKind::Mixed;
         self.options.turn_ms.filter(|_| !would_lock).map(Duration::from_millis)

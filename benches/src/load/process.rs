@@ -23,7 +23,7 @@ pub(super) struct BenchProcess {
 pub(super) struct TimeSlices(Vec<Range<Instant>>);
 
 impl BenchProcess {
-    /// `command` must `exec` the benchmark, not start it as a child.
+    /// Starts the benchmark. Signals reach only the spawned process, so `command` must `exec` the benchmark rather than fork it.
     pub(super) fn start(mut command: Command, time_limit: Duration) -> Result<Self> {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.spawn().context("start the benchmark")?;

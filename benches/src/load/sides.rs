@@ -118,7 +118,8 @@ impl LoadTestbed {
         let engine = options.engine;
         println!("starts plain replication, a cluster and HAProxy; {} rows for {}", tool.rows(), tool.name());
         let volume = (options.disks == Disks::Memory).then_some(VOLUME_MIB);
-        // Allow twice the clients, because in interleaved runs those of both proxies are connected at once.
+        // Allow twice as many connections as clients, because in interleaved runs the clients of both proxies are connected at
+        // once.
         let max_connections = crate::sessions::max_connections(2 * options.clients.iter().copied().max().unwrap_or_default());
         let mut builder = Cluster::builder(engine).server_setting("max_connections", max_connections);
         for (name, value) in &options.set {

@@ -24,8 +24,9 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Below the kernel's ephemeral ports, and above the ports of Regent's clusters.
 const FIRST_PORT: u16 = 30_000;
 
-/// The first process stays root, because changing the user would clear its parent-death signal. `$2` is mounted at `/regent`. The
-/// PostgreSQL binaries of `$3`, if given, replace those of the root file system.
+/// Runs a command in the root file system `$1`. The namespace's first process stays root, because changing the user would clear
+/// its parent-death signal. `$2` is mounted at `/regent`. The PostgreSQL binaries of `$3`, if given, replace those of the root
+/// file system.
 const CHROOT_SCRIPT: &str = r#"set -e
 root=$1 dir=$2 programs=$3; shift 3
 mount --bind "$dir" "$root/regent"
@@ -174,7 +175,7 @@ pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
 }
 
 fn children(pid: i32) -> Vec<i32> {
-    // The kernel lists children under the thread that created them.
+    // Read the list of every thread, because the kernel lists children under the thread that created them.
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let lists = threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
     lists.flat_map(|list| list.split_whitespace().filter_map(|pid| pid.parse().ok()).collect::<Vec<_>>()).collect()

@@ -2,7 +2,7 @@
 
 use regent_engine::client_rules::{ClientRules, inherit};
 
-/// Rules inherited from an adopted server must pass the members' validation.
+/// Rules inherited from an adopted server must pass [`ClientRules::check`], like rules that a user configures.
 pub(crate) fn run(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes).replace('\0', "");
     let (rules, maps) = text.split_once("\n\n").unwrap_or((&text, ""));

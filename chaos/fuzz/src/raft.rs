@@ -59,8 +59,8 @@ pub(crate) fn messages_seeds() -> Vec<Vec<u8>> {
     seeds.into()
 }
 
-/// Each line is an index and a log entry, or a name and a record. A log that opens must have this agent's format version and no
-/// gaps. Any other log must be reported as corrupt.
+/// Each input line is either an index and a log entry, or a metadata key and its record. A log that opens must have this agent's
+/// format version and no gaps. Any other log must be reported as corrupt.
 pub(crate) fn log(bytes: &[u8]) {
     let (entries, records) = parse_rows(bytes);
     if let Err(error) = open(entries.clone(), records.clone()) {
@@ -138,7 +138,7 @@ fn snapshot_meta() -> Value {
     json!({ "last_log_id": log_id(7), "last_membership": { "log_id": log_id(4), "membership": membership() }, "snapshot_id": "" })
 }
 
-/// One entry of each kind. Commands have their own fuzz target.
+/// One log entry of each payload kind. The `state` target fuzzes the state machine commands that `Normal` entries carry.
 fn entries(first: u64) -> Vec<Value> {
     let payloads = [json!("Blank"), json!({ "Normal": { "pause": { "paused": true } } }), json!({ "Membership": membership() })];
     (first..).zip(payloads).map(|(index, payload)| json!({ "log_id": log_id(index), "payload": payload })).collect()

@@ -79,7 +79,7 @@ pub(crate) fn run(bytes: &[u8]) {
     static SERVER: OnceLock<TestServer> = OnceLock::new();
     let text = String::from_utf8_lossy(bytes);
     let (first, body) = text.split_once('\n').unwrap_or((&text, ""));
-    // Control characters could split the request line.
+    // Remove control characters, because they could split the request line.
     let first: String = first.chars().filter(|letter| !letter.is_control()).collect();
     let request = format!(
         "{first} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {TOKEN}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
@@ -89,7 +89,7 @@ pub(crate) fn run(bytes: &[u8]) {
     stream.set_read_timeout(Some(READ_TIMEOUT)).expect("set the read timeout");
     // Avoid TIME_WAIT, or thousands of connections would use up all ports.
     set_socket_linger(&stream, Some(Duration::ZERO)).expect("set SO_LINGER");
-    // The server may reject the request before reading all of it.
+    // Ignore write errors, because the server may reject the request before reading all of it.
     let _ = stream.write_all(request.as_bytes());
     let mut response = [0; 9];
     let result = stream.read_exact(&mut response);

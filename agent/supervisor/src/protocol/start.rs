@@ -20,7 +20,7 @@ pub struct Start {
     pub remove: Vec<PathBuf>,
     /// Files that identify another engine's data directory. If one exists, the start is refused before anything is written.
     pub foreign: Vec<PathBuf>,
-    /// The cluster id. Data marked as another cluster's are refused before anything is written.
+    /// The cluster id. If the data directory is marked as another cluster's, the start is refused before anything is written.
     pub cluster: Option<String>,
     /// The repair for files that a killed server of this engine may have left inconsistent.
     pub mend: Option<StartRepair>,
@@ -34,8 +34,8 @@ pub struct Start {
     /// MySQL: the new primary's GTID set, for truncating this former primary's binlog. See [`crate::binlog`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<String>,
-    /// MariaDB: the inputs for truncating this former primary's binlog, like `successor` for MySQL. The reply may be
-    /// [`super::RpcReply::Undecided`]. An older supervisor ignores it.
+    /// MariaDB: the inputs for truncating this former primary's binlog, like `successor` for MySQL. The supervisor replies
+    /// [`super::RpcReply::Undecided`] if it needs [`FormerPrimary::committed`] to decide. An older supervisor ignores this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced: Option<Box<FormerPrimary>>,
 }
@@ -43,9 +43,9 @@ pub struct Start {
 /// The inputs for truncating the binlog of a former MariaDB primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerPrimary {
-    /// Its `server_id`.
+    /// The former primary's `server_id`.
     pub server: u32,
-    /// The highest GTID sequence number of this server that the new primary has, in domain 0.
+    /// The GTID sequence number (domain 0) of the last transaction that the new primary has from the former primary.
     pub successor_holds: u64,
     /// The binlog file and end offset of the last commit, as InnoDB reports it.
     pub committed: Option<(String, u64)>,

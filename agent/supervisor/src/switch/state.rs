@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_deadline_for_the_same_epoch_leaves_the_later_one() {
+    fn earlier_deadline_for_the_same_epoch_is_ignored() {
         let mut state = State::default();
         state.arm(arm(5, 2000), NOW).unwrap();
         state.arm(arm(5, 1000), NOW).unwrap();

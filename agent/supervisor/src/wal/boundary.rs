@@ -32,7 +32,7 @@ const FLAG_LONG_HEADER: u16 = 2;
 const FLAG_BKP_REMOVABLE: u16 = 4;
 /// Records begin at multiples of this.
 const ALIGN: usize = 8;
-/// The server cleans up files with the `xlogtemp.` prefix.
+/// The name of a new segment until it is fully allocated. The server removes leftover files with the `xlogtemp.` prefix.
 const TEMP_FILE: &str = "xlogtemp.regent";
 /// Larger torn records are not repaired. The server rereads a torn record each time it polls for more WAL, so with a larger
 /// record it would always be busy reading, and never be seen waiting at the end of its WAL.
@@ -115,8 +115,8 @@ fn start_next_segment(pg_wal: &Path, last: SegmentName, header: &[u8]) -> Result
     Ok(true)
 }
 
-/// Creates a zeroed segment. It must be fully allocated before it gets its name: the server exits on a short file or one that it
-/// cannot fill.
+/// Creates a zeroed segment. It must be fully allocated before it gets its final name: the server exits on a short file or one
+/// that it cannot fill.
 fn create_segment(path: &Path, template: &Segment<'_>) -> io::Result<()> {
     let meta = template.file.metadata()?;
     let _may_be_absent = fs::remove_file(path);
@@ -126,8 +126,8 @@ fn create_segment(path: &Path, template: &Segment<'_>) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Gives the file its name, unless a receiver has created the segment first. Tries a hard link, then `RENAME_NOREPLACE`, because
-/// file systems may lack either.
+/// Gives the temporary file `from` the segment name `to`, unless a WAL receiver has created the segment first. Tries a hard link,
+/// then `RENAME_NOREPLACE`, because file systems may lack either.
 fn link_if_absent(from: &Path, to: &Path) -> io::Result<()> {
     let renamed = || fs::rename_with(from, to, RenameFlags::NOREPLACE);
     match fs::hard_link(from, to).or_else(|_| renamed()) {
@@ -140,7 +140,7 @@ fn link_if_absent(from: &Path, to: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// A page of 1024 bytes with the rest of a record, and records of these lengths.
+    /// A page of 1024 bytes that starts with `rest` bytes of a continued record, followed by records of the given `lengths`.
     fn page(rest: u32, lengths: &[u32]) -> Vec<u8> {
         let mut page = vec![0; 1024];
         page[2..4].copy_from_slice(&u16::from(rest > 0).to_ne_bytes());

@@ -35,7 +35,7 @@ fn server_processes_cannot_send_requests_to_the_supervisor() {
     });
 }
 
-/// Whether a hello from `user`, as a member of the shared group, gets a reply.
+/// Whether a hello from `user`, running with the supervisor's group, gets a reply.
 fn gets_reply(socket: &Path, user: u32) -> bool {
     const HELLO: &str = r#"$SIG{PIPE} = "IGNORE"; socket(S, AF_UNIX, SOCK_STREAM, 0); connect(S, sockaddr_un($ARGV[0])) or exit 1;
         syswrite(S, "{\"id\":0,\"what\":{\"hello\":{\"version\":6}}}\n"); exit(sysread(S, my $x, 1000) ? 0 : 1)"#;

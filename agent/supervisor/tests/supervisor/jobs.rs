@@ -59,7 +59,8 @@ fn tool_gets_its_secrets_reports_progress_and_leaves_no_secret_behind() {
     });
 }
 
-/// The launcher may be root, and `LD_PRELOAD` would run the agent's code in it.
+/// `regent launch`, which executes the tool, may run as root. If it had the job's environment, the agent could run code as root
+/// by setting `LD_PRELOAD`.
 #[test]
 fn job_environment_reaches_the_tool_but_not_the_launchers_dynamic_loader() {
     let env = TestEnv::new("auto", IDLE_SERVER);
@@ -137,7 +138,7 @@ fn a_cancelled_job_beside_a_running_server_leaves_the_server_alone() {
 }
 
 #[test]
-fn a_copy_is_prepared_swapped_in_and_the_old_one_removed() {
+fn new_data_directory_is_prepared_and_swapped_in_and_the_old_one_is_removed() {
     let env = TestEnv::new("auto", IDLE_SERVER);
     let data = env.data_parent().join("data");
     fs::write(data.join("file"), "old").unwrap();

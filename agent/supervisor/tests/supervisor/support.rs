@@ -15,11 +15,13 @@ use regent_testkit::assert_in_time;
 
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The lease in tests that wait for the kill. The kill starts 2 s after arming, which leaves a busy machine 10 s.
+/// The lease in tests that wait for the kill. The kill starts 2 s after arming, which leaves a busy machine 10 s to complete it
+/// before the deadline.
 pub const LEASE_DURATION: Duration = Duration::from_secs(12);
 pub const KILL_BUDGET_MS: u64 = 10_000;
 
-/// A server that forks, double-forks, leaves its session and ignores SIGTERM. Each process has the test's marker in its arguments.
+/// A server that forks, double-forks, leaves its session and ignores SIGTERM. Each process has the test's marker (a unique
+/// number, `$1`) in its arguments, so that the test can find it in `/proc`.
 pub const EVASIVE_SERVER: &str = "trap '' TERM INT QUIT HUP\n\
     sleep 3001.$1 &\n\
     (setsid sh -c \"trap '' TERM; sleep 3002.$1 & sleep 3003.$1\" &)\n\
@@ -57,7 +59,8 @@ impl TestEnv {
         let binary = dir.path().join("fake-server");
         fs::write(&binary, format!("#!/bin/sh\n{script}")).unwrap();
         fs::set_permissions(&binary, fs::Permissions::from_mode(0o755)).unwrap();
-        // The marker is numeric because `sleep` parses it as a fraction, and long so that it matches no unrelated process.
+        // The marker is numeric because the scripts use it as the decimals of a `sleep` duration. It is long so that it matches
+        // no unrelated process.
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos();
         let marker = format!("{now:020}{:08}", std::process::id());
         let supervisor = spawn(dir.path(), namespace, &marker);

@@ -10,7 +10,8 @@ use rustix::fs::{CWD, FileType, Mode, OFlags};
 use super::resolve::{Pinned, pin_link, pin_name};
 use super::{OpenOptions, metadata, trust};
 
-/// Creates a FIFO that only this user and the owner of its directory can open. Without root, the two share it through its group.
+/// Creates a FIFO that only this user and the owner of its directory can open. If this process is not root, the two users share
+/// the FIFO through its group.
 pub fn create_fifo(path: &Path) -> io::Result<()> {
     let name = pin_name(path)?;
     let directory = metadata(name.as_ref().with_file_name("."))?;

@@ -1,4 +1,4 @@
-//! Opens files. Root inspects an existing file by its handle first, and creates a missing one exclusively.
+//! Opens files. Root first inspects an existing file through an `O_PATH` descriptor, and creates a missing one with `O_EXCL`.
 
 use std::fs::{File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Read as _, Write as _};

@@ -66,7 +66,8 @@ pub(super) fn pin_name(path: &Path) -> io::Result<Pinned> {
     Ok(if needs_guard(path) { resolve(path, LastLink::Keep)?.pin_name() } else { Pinned::unguarded(path) })
 }
 
-/// Whether `path` needs the symlink checks: only for root, and not in `/proc`, whose links the kernel controls and are not paths.
+/// Whether `path` needs the symlink checks. Only root needs them. `/proc` is exempt, because the kernel controls its links and
+/// their targets are not ordinary paths.
 pub(super) fn needs_guard(path: &Path) -> bool {
     !path.starts_with("/proc") && super::is_root()
 }
@@ -77,8 +78,8 @@ pub(super) fn resolve(path: &Path, last: LastLink) -> io::Result<Entry> {
     unverified.first().map_or(Ok(entry), |link| Err(link.refusal()))
 }
 
-/// Resolves `path`, and also returns the links not shown to lead to their author's own files. Only a link's target or a later
-/// component of `path` can show that, never a directory that the link's text passes through.
+/// Resolves `path`, and also returns the symlinks that remain unverified. A link is verified if its author (the user who controls
+/// it) owns its target or a later component of `path`. Owning a directory on the way to the target is not enough.
 fn walk(start: Handle, path: &Path, last: LastLink, links: &mut u32) -> io::Result<(Entry, Vec<UnverifiedLink>)> {
     let (mut directory, mut unverified, mut names) = (start, Vec::new(), path.iter().peekable());
     while let Some(name) = names.next() {

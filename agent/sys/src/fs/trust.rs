@@ -23,7 +23,7 @@ pub(super) enum Author {
 }
 
 impl Author {
-    /// `None` if only root controls the link.
+    /// The author of `link` in `directory`. `None` if only root controls the link.
     pub(super) fn of_link(directory: &Metadata, link: &Metadata) -> Option<Self> {
         let is_movable = directory.uid() != 0 || (is_shared(directory) && directory.mode() & STICKY == 0);
         Self::owner_of(link).or_else(|| is_movable.then_some(Self::Unknown))
@@ -63,8 +63,8 @@ pub(super) fn check_hard_link(directory: &Metadata, file: &Metadata) -> io::Resu
     Ok(())
 }
 
-/// Resolves `path`, which a file or link in `directory` names. Root accepts it only if it stays in that directory, or leads to
-/// files of the directory's user. The error does not quote `path`.
+/// Resolves a `path` that was read from a file or symlink in `directory`. Root accepts it only if it stays in that directory, or
+/// leads to files of the directory's owner. The error does not quote `path`.
 pub fn resolve_untrusted(directory: &Path, path: impl AsRef<Path>) -> io::Result<PathBuf> {
     let path = directory.join(path);
     let author = if is_root() { Author::of_files_in(&metadata(pin(directory)?)?) } else { None };

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 
 /// Seconds that Patroni waits for an unreachable leader. This is the smallest value that it accepts.
 const TTL: u32 = 20;
-/// Seconds between Patroni's HA cycles, at their minimum.
+/// Seconds between Patroni's HA cycles. This is the smallest value that it accepts.
 const LOOP_WAIT: u32 = 1;
-/// Seconds for which Patroni retries etcd and PostgreSQL operations, at their minimum.
+/// Seconds for which Patroni retries etcd and PostgreSQL operations. This is the smallest value that it accepts.
 const RETRY_TIMEOUT: u32 = 3;
 /// Any one replica's acknowledgement is enough, as in Regent's `sync`.
 const SYNCHRONOUS_MODE: &str = "quorum";
