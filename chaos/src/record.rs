@@ -6,7 +6,7 @@
 //! ```text
 //!   writer ── add(Attempt) ─► WriteLog ──► file          one line per attempt
 //!                                  ├─────► outcomes      one byte per write, in memory
-//!                                  └─────► recent acks   bounded ring, for gaps
+//!                                  └─────► recent acks   bounded ring buffer, to measure write downtime
 //! ```
 
 mod line;
@@ -265,7 +265,8 @@ impl WriteLog {
     }
 }
 
-/// Longest delay between reading an acknowledgement and recording it. The buffer of recent acks may be out of order by that much.
+/// Longest delay between a writer reading an acknowledgement and adding it to the write log. The entries of `recent_acks` may be
+/// out of order by that much.
 const MAX_REORDER_NS: u64 = 2_000_000_000;
 
 /// Reads a write log file. Each line has its own result.

@@ -43,7 +43,7 @@ pub struct Report {
     /// Other failures: members with different rows, unexpected behaviour, errors of unknown cause.
     #[serde(default)]
     pub failed: u64,
-    /// Rounds that this machine cannot run.
+    /// Rounds that were skipped because this machine cannot run them.
     #[serde(default)]
     pub skipped: u64,
     /// One entry per round.

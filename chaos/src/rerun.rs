@@ -9,7 +9,8 @@ use crate::verdict::Verdict;
 
 /// How often in a row a single test or fault must pass after a timeout.
 pub const REQUIRED_PASSES: u32 = 3;
-/// More timeouts than this in one test executable are not explained by a slow machine.
+/// The most tests or faults that may time out in one run and still be rerun. With more, the run fails, because a slow machine
+/// does not explain so many timeouts.
 pub const MAX_TIMEOUTS: usize = 3;
 
 /// Turns the `first` verdict of `name` into a pass or a failure.
@@ -43,7 +44,8 @@ pub fn resolve_skip(name: &str, reason: &str) -> Verdict {
     Verdict::Failed(format!("{name} was skipped: {reason}. Set REGENT_ALLOW_SKIPS=1 to accept skips on this machine."))
 }
 
-/// Prints the line, and appends it to the file that the outermost script prints at its end.
+/// Prints the line, and appends it to the file named by `REGENT_SUMMARY`. The script that set this variable (`.ci/run` or
+/// `chaos/harness.sh`) prints the file when it exits.
 fn add_to_summary(line: &str) -> Result<()> {
     println!("{line}");
     let Some(path) = std::env::var_os("REGENT_SUMMARY") else { return Ok(()) };

@@ -151,7 +151,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// Polls until the reported position is stable, because the agent samples it only periodically.
+    /// Returns the primary's WAL or GTID position. Polls until the value is stable, because the agent samples it only
+    /// periodically.
     async fn primary_position(&self) -> Result<Position> {
         // The position of an idle PostgreSQL primary may never be stable, because the health check writes every second. So the
         // total wait is limited too.
@@ -189,8 +190,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// Waits for the next whole second, a recovery target that also suits commit times without fractions. Returns it as a
-    /// timestamp and in ns since the write log began.
+    /// Waits for the next whole second, and returns it as a timestamp and in ns since the write log began. A whole second works
+    /// as a recovery target even on MariaDB, whose binlog has no fractions of a second.
     async fn wait_next_second(&self) -> (Timestamp, u64) {
         let now = Timestamp::now();
         let at = Timestamp::from_second(now.as_second() + 1).unwrap_or(now);

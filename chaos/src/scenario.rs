@@ -1,4 +1,5 @@
-//! Runs the scenarios of `chaos/scenarios.yaml`, by name or as CI plans them for a seed. A case is one variant on one engine.
+//! Runs the scenarios of `chaos/scenarios.yaml`: either those named on the command line, or those that CI selects for a seed. A
+//! case is one variant of a scenario on one engine.
 
 pub mod plan;
 mod progress;

@@ -36,7 +36,7 @@ pub use testbed::{Testbed, TestbedSpec};
 use crate::cluster::{Component, Profile};
 use crate::report::{EventReport, Report, events_table, summary_table};
 
-/// Seconds of client load before a fault, so that backlogs can build up.
+/// Seconds of client load before a fault, so that replicas can build up a backlog of unapplied transactions.
 pub const WARM_UP_S: u64 = 5;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -150,6 +150,7 @@ pub fn find_fault(name: &str) -> Option<&'static Fault> {
     FAULTS.iter().chain(POWER_FAULTS).find(|fault| fault.name == name)
 }
 
+/// A fault that runs on a cluster with `sync` durability, and needs neither a network partition nor a power cut.
 const fn sync_fault(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>) -> Fault {
     Fault { name, durability: Durability::Sync, partitions_network: false, cuts_power: false, run }
 }

@@ -75,7 +75,8 @@ impl Run {
         self.entries(Kind::Skip).map(|skip| resolve_skip(&skip.test, &skip.message)).fold(Verdict::Passed, Verdict::and)
     }
 
-    /// The timeout of each failed test. An error if timeouts do not explain everything that went wrong.
+    /// Returns the journal's timeout entry for each failed test. Returns an error if anything failed for another reason, or if
+    /// more than `MAX_TIMEOUTS` tests failed.
     fn timeouts(&self) -> Result<Vec<&Entry>> {
         if self.status.success() {
             return Ok(Vec::new());

@@ -65,7 +65,7 @@ struct Upgrade {
     newer_binary: PathBuf,
 }
 
-/// Runs the scenario. It passes only if the primary changed just in the steps that require it, and no write was lost.
+/// Runs the scenario. It fails if a write was lost, or if the primary changed in a step that does not require it.
 pub async fn run(options: &Options) -> Result<Verdict> {
     let engine = options.cluster.engine;
     let Some(from) = &options.from else { return servers::run(options).await };
@@ -165,8 +165,8 @@ impl Upgrade {
         order
     }
 
-    /// Rolls back to the older agents, which may not support replication TLS. Neither this primary nor the next may lock a member
-    /// out by requiring TLS.
+    /// Rolls back to the older agents, and then causes a failover. `supports_tls` says whether those agents support replication
+    /// TLS. If they lack it, both the current primary and its successor must accept members without TLS.
     async fn roll_back(&mut self, primary: MemberId, supports_tls: bool) -> Result<()> {
         let older = self.older_binary.clone();
         for id in self.upgrade_order(primary) {
@@ -220,8 +220,9 @@ impl Upgrade {
         self.finish_step("server killed", primary, &after, killed.signalled_at, at_ns).await
     }
 
-    /// Waits until the member's agent, and unless `agent_only` its supervisor, runs `binary` and sees its server and the leader.
-    /// It asks the member itself, because the views of other members may predate the step.
+    /// Waits until the member's agent runs `binary`, knows the Raft leader, and reports its server (if any) as running. Unless
+    /// `agent_only` is set, the supervisor must run `binary` too. Asks the member itself, because the views of other members may
+    /// predate the restart.
     async fn wait_ready(&self, id: MemberId, binary: &Path, agent_only: bool) -> Result<()> {
         let deadline = Instant::now() + HEALTH_TIMEOUT;
         let witness = self.cluster.member(id)?.witness;

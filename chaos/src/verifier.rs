@@ -37,7 +37,7 @@ impl Verifier {
         }
     }
 
-    /// Assigns the writes since the previous call to the latest round.
+    /// Adds the writes that were acknowledged since the previous call to the latest round's event in `report`.
     pub(crate) fn count_writes(&mut self, report: &mut Report) {
         let total = self.write_log.totals().acked;
         let added = total - std::mem::replace(&mut report.acknowledged, total);

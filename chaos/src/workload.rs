@@ -101,7 +101,8 @@ impl Load {
     /// Eight writers that write continuously.
     #[must_use]
     pub fn saturated() -> Self {
-        // Use longer timeouts, because logins compete for CPU and the writers' retries would keep making each other time out.
+        // Use longer timeouts than `light`, because concurrent logins compete for CPU. With short timeouts, each writer's retries
+        // would keep making the other writers' logins time out.
         Self {
             writers: 8,
             write_interval: Duration::ZERO,

@@ -14,11 +14,12 @@ use crate::record::WriteLog;
 use crate::workload::{Session, Targets};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
-/// The interval grows to this fraction of the time spent. Otherwise the probes overload a slow server, so that no login succeeds.
+/// The probe interval grows to the time spent probing, divided by this number. At a fixed interval, the probes would overload a
+/// slow server so much that no login succeeds.
 const BACKOFF_DIVISOR: u32 = 20;
 /// Applies to the connection attempt, and again to the query.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Probes run concurrently, because connections to a deleted pod hang.
+/// Maximum number of concurrent probes. A probe does not wait for the previous one, because connections to a deleted pod hang.
 const MAX_IN_FLIGHT: usize = 32;
 
 /// After each EndpointSlice change, connects repeatedly until it reaches the new primary. Stops on drop.

@@ -37,7 +37,8 @@ impl SpecChange {
         Ok(Some(Self::plan(fault, &object, now / 3600 % 24)))
     }
 
-    /// `hour` is the current hour of the day in UTC.
+    /// Builds the patches for `fault` from the `Database` in `object`. `hour` is the current hour in UTC, and is used to choose a
+    /// maintenance window that has not begun.
     fn plan(fault: Fault, object: &Value, hour: u64) -> Self {
         let spec = &object["spec"];
         let single = |patch: Value| Self { patches: vec![(patch, "")], undo: None };
@@ -86,7 +87,7 @@ impl SpecChange {
         Ok(())
     }
 
-    /// Applies the `undo` patch without waiting, because the caller waits for healthy members afterwards.
+    /// Applies the `undo` patch, but does not wait for it to take effect. The test round waits for healthy members afterwards.
     pub(super) async fn revert(&self, testbed: &Testbed) -> Result<()> {
         match &self.undo {
             Some(undo) => patch_spec(testbed, undo).await,

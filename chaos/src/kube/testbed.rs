@@ -122,7 +122,8 @@ impl Testbed {
         Ok(list["items"].as_array().into_iter().flatten().map(Pod::from_json).collect())
     }
 
-    /// The newest view among these pods' agents. The Raft leader's is preferred, because only the leader receives all reports.
+    /// The newest cluster view among these pods' agents. The Raft leader's view is preferred, because only the leader receives
+    /// the status reports of all members.
     pub(super) async fn view(&self, pods: &[Pod]) -> Result<ClusterView> {
         let fetch = |pod: &Pod, address: IpAddr| {
             let name = pod.name.clone();

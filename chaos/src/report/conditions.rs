@@ -44,7 +44,8 @@ pub struct RunConditions {
 }
 
 impl RunConditions {
-    /// Reads this machine's properties. The caller fills in the rest.
+    /// Collects this machine's properties, the Regent version, the build profile and the current time. The fields that describe
+    /// the cluster and its load keep their default values.
     #[must_use]
     pub fn detect() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();

@@ -26,11 +26,12 @@ use crate::workload::{Load, Session, TABLE_TIMEOUT, Targets, Workload, prepare_t
 
 /// The default interval between WAL or binlog uploads.
 const UPLOAD_INTERVAL_S: u64 = 5;
-/// Slightly less than the time between the starts of two uploads.
+/// The age of the newest upload just before the next one starts. Uploads start after 90% of the interval, and 50 ms are
+/// subtracted as a margin.
 const WORST_CASE_ARCHIVE_AGE: Duration = Duration::from_millis(UPLOAD_INTERVAL_S * 900 - 50);
 /// Time limit for a statement that writes one MiB.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Long enough that no member restarts during the run.
+/// How long the killed members stay down: long enough that none restarts during the run.
 const DOWNTIME: Duration = Duration::from_secs(3600);
 
 /// Options of `regent-chaos restore-measure`.
@@ -84,7 +85,7 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     let upload_rate = stored_bytes(cluster).await?.saturating_sub(bytes_before) as f64 / started.elapsed().as_secs_f64();
     println!("{:.0} KiB/s to the repository: {:.3} % of a 1 Gbit/s link", upload_rate / 1024.0, upload_rate * 8.0 / 1e7);
 
-    wait_for_worst_case(cluster).await?;
+    wait_until_just_before_next_upload(cluster).await?;
     cluster.kill_all_members(DOWNTIME)?;
     drop(archivers);
     writers.stop().await?;
@@ -138,7 +139,7 @@ async fn wait_archiver_idle(cluster: &Cluster) -> Result<()> {
 }
 
 /// Waits until just before the next upload, when losing all members loses the most data.
-async fn wait_for_worst_case(cluster: &Cluster) -> Result<()> {
+async fn wait_until_just_before_next_upload(cluster: &Cluster) -> Result<()> {
     let (before, deadline) = (backup_status(cluster).await?.stored_ms, Instant::now() + BACKUP_TIMEOUT);
     while backup_status(cluster).await?.stored_ms == before {
         ensure_in_time!(Instant::now() < deadline, "no WAL or binlog was archived for {BACKUP_TIMEOUT:?}");

@@ -20,7 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time from the start of the swap to the kill. Long enough for all members to agree on the swap, but too short for a server
 /// restart.
 const KILL_DELAY: Duration = Duration::from_millis(100);
-/// Much shorter than the time for which the other members wait before they cancel the restore.
+/// How long the restoring member stays down with `Outage::Shortly`. The other members wait much longer before they cancel the
+/// restore.
 const SHORT_DOWNTIME: Duration = Duration::from_secs(2);
 
 /// How long the restoring member stays down.

@@ -79,7 +79,8 @@ impl<'a> ScratchCluster<'a> {
         Ok(Self { cluster, dir, targets: Targets { members: vec![target], ..targets.clone() } })
     }
 
-    /// Restores over any previous restore. Returns the command's output, which is also the error message on failure.
+    /// Deletes the previously restored data, and runs `regent restore` with `args`. Returns the command's output, which is also
+    /// the error message on failure.
     pub(super) async fn restore(&self, args: &[&str]) -> Result<String> {
         for name in ["agent", "db"] {
             for entry in fs::read_dir(self.dir.join(name))? {

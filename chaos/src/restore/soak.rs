@@ -36,7 +36,7 @@ use crate::workload::{Load, TABLE_TIMEOUT, Targets, Workload, prepare_table};
 
 /// Interval between checks whether a point in time is restorable.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// The minimum duration of a round's faults, and the maximum random addition.
+/// A round's faults last for the first duration plus a random fraction of the second duration.
 const FAULT_DURATION: [Duration; 2] = [Duration::from_millis(1500), Duration::from_millis(2500)];
 /// How long a killed machine stays down.
 const DOWNTIME: Duration = Duration::from_secs(2);
@@ -99,7 +99,8 @@ pub async fn run(options: &Options) -> Result<Verdict> {
     Ok(problems.into_iter().fold(run, Verdict::and))
 }
 
-/// Adds the verdict of each round that did not pass to `problems`, where a later timeout cannot hide it.
+/// Runs all rounds, and then the check of a gap in the archive. Collects the verdicts of unsuccessful checks in `problems`, so
+/// that they are still reported if this function later returns a timeout.
 async fn run_rounds(cluster: &Cluster, rounds: usize, seed: u64, problems: &mut Vec<Verdict>) -> Result<()> {
     cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     let targets = Arc::new(Targets::of(cluster)?);

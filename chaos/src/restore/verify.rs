@@ -64,7 +64,8 @@ pub(super) fn check_rows(write_log: &WriteLog, rows: &BTreeSet<u64>, target_ns: 
     Ok(())
 }
 
-/// A row that was sent after the recovery target counts as a phantom.
+/// Compares the restored `rows` with the writes up to the recovery target `target_ns`. A row whose write was sent after the
+/// target must not exist, and is reported in `phantom`.
 fn compare_at(attempts: &[Attempt], rows: &BTreeSet<u64>, target_ns: u64) -> Discrepancies<u64> {
     let at_target = attempts.iter().map(|attempt| match attempt.outcome {
         _ if attempt.sent_ns > target_ns => (attempt.id, Outcome::Failed),

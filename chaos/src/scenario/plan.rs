@@ -1,7 +1,7 @@
 //! Chooses the cases of one CI run from the changed paths and a seed. A case is one scenario variant on one engine.
 //!
-//! One shuffle makes every choice. Separate arithmetic on the seed for scenario, variant and engine would correlate them,
-//! and some combinations would never run.
+//! All random choices come from one seeded shuffle of all cases. Computing the scenario, variant and engine separately from the
+//! seed would correlate them, and some combinations would never run.
 
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;

@@ -1,5 +1,5 @@
-//! Measures how long a fault stalls many concurrent clients. All reconnect at once, so one client's wait is random and medians
-//! are reported.
+//! Measures how long a fault stalls many concurrent clients. They all reconnect at once, so the wait of any single client is a
+//! matter of chance. The report therefore gives medians across the clients.
 
 use std::collections::BTreeMap;
 

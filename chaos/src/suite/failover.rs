@@ -33,8 +33,8 @@ pub(super) async fn candidate_killed(round: &mut Round<'_>) -> Result<()> {
     round.wait_for_write(round.cluster.failover_timeout()).await.map(drop)
 }
 
-/// The new primary is lost permanently while the former one rejoins. The former one may have unacknowledged writes and is still
-/// in the sync set (the synchronous replicas), but must not block the failover.
+/// The new primary is lost permanently while the former primary rejoins. The former primary may have unacknowledged writes, and
+/// is still in the sync set (the synchronous replicas). It must not block the second failover.
 pub(super) async fn successor_lost(round: &mut Round<'_>) -> Result<()> {
     round.add_load(Load::saturated())?;
     let primary = round.primary()?;

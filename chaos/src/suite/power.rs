@@ -1,4 +1,5 @@
-//! Power cuts while replicas acknowledge from memory: data that was not synced to disk is lost.
+//! Power cuts, which lose all data that was not synced to disk. In these faults, replicas acknowledge a transaction as soon as it
+//! is in their page cache (`Acknowledge::Memory`).
 
 use std::time::{Duration, Instant};
 
@@ -56,7 +57,7 @@ pub(super) async fn power_off_acking_replica(round: &mut Round<'_>) -> Result<()
     // Suspend the acknowledging replica's agent, so that it reports no position before the power cut. A failover could
     // legitimately proceed with that position.
     round.cluster.freeze(acking, Component::Agent)?;
-    // Stop the primary before it degrades and commits without replicas.
+    // Stop the primary before it enters degraded mode, in which it commits without waiting for replicas.
     round.cluster.stop_member(primary)?;
     cut_power(round, &[acking])?;
     round.gap_in_stats = false;

@@ -43,7 +43,7 @@ pub(super) async fn supervisor_killed_at_start(round: &mut Round<'_>) -> Result<
     round.ensure_same_primary().await
 }
 
-/// The loss of a pod, which comes back a moment later.
+/// All processes of the primary are killed and restart a few seconds later, as when its pod is lost.
 pub(super) async fn member_killed(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     // The downtime is the minimum that a pod needs to restart. The failover must succeed while the member is down.
@@ -131,8 +131,8 @@ pub(super) async fn agent_frozen(round: &mut Round<'_>) -> Result<()> {
     let frozen = round.cluster.freeze(primary, Component::Agent)?;
     round.mark_fault(primary, frozen.signalled_at);
     let lease = round.cluster.settings().lease();
-    // The lease was last renewed before the SIGSTOP. The margin for a loaded machine hides no bug, because an unfenced server
-    // would run forever.
+    // The lease was last renewed before the SIGSTOP, so it expires within `lease` of the signal. The extra 5 s allow for a loaded
+    // machine. They cannot hide a failure to fence, because the server would then run forever.
     let deadline = frozen.signalled_at + lease + Duration::from_secs(5);
     let is_fenced = loop {
         let running = round.cluster.server_pids(primary)?;

@@ -19,7 +19,7 @@ use crate::workload::{Load, Session, Targets, Workload};
 const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// One fault under load.
+/// The state of one round, in which a single fault is injected while clients write.
 pub struct Round<'a> {
     pub cluster: &'a Cluster,
     /// The cluster's state before the fault.
@@ -60,6 +60,7 @@ impl<'a> Round<'a> {
         }
     }
 
+    /// Returns the event, `gap_in_stats`, the fault's time in ns since the write log began, and any extra writers that still run.
     pub(super) fn finish(self) -> (EventReport, bool, u64, Option<Workload>) {
         (self.event, self.gap_in_stats, self.write_log.instant_to_ns(self.fault_at), self.extra_load)
     }
@@ -91,7 +92,7 @@ impl<'a> Round<'a> {
         Ok(members[self.rng.random_range(0..members.len())])
     }
 
-    /// Records the fault's member and time. Write gaps are measured from here.
+    /// Records which member the fault hit, and when. The time without acknowledged writes is measured around that instant.
     pub fn mark_fault(&mut self, member: MemberId, at: Instant) {
         self.fault_at = at;
         self.event.member = member.to_string();

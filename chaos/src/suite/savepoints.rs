@@ -8,8 +8,8 @@ use regent_core::{EngineKind, MemberId};
 use super::Round;
 use crate::workload::Session;
 
-/// More than the 64 subtransactions per transaction that PostgreSQL reports to standbys. A restarted standby whose list is
-/// incomplete refuses connections.
+/// Number of savepoints in the open transaction. It exceeds the 64 subtransactions per transaction that PostgreSQL reports to
+/// standbys. A restarted standby refuses connections while its list of running subtransactions is incomplete.
 const SAVEPOINTS: u32 = 100;
 
 /// Only the primary's server is killed. It rejoins as a replica.

@@ -14,7 +14,8 @@ use super::control::switch_over;
 use crate::cluster::Cluster;
 use crate::workload::Load;
 
-/// Slower replies are ignored, because the agent may have timed out on the Raft leader and returned its cached view.
+/// The check for stale views ignores an agent that takes longer than this to reply. Such an agent may have timed out waiting for
+/// the Raft leader, and returned its cached view.
 const FRESH_VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Switches over to a replica.
@@ -58,8 +59,9 @@ async fn switch_to(round: &Round<'_>, to: MemberId) -> Result<()> {
     round.wait_for_write(Duration::from_secs(10)).await.map(drop)
 }
 
-/// Once an epoch is `reported` as serving, no member with the same Raft leader may show an older state. Other members are exempt:
-/// a new leader may not have applied that state yet, and a member without a leader returns its local state.
+/// Checks that no member shows an older state than `reported`, a view in which the new primary serves. Only members that name the
+/// same Raft leader as `reported` are checked. A new leader may not have applied that state yet, and a member without a leader
+/// returns its local state.
 async fn ensure_no_stale_view(cluster: &Cluster, reported: &ClusterView) -> Result<()> {
     let fetch = |id: MemberId| async move {
         let started = Instant::now();

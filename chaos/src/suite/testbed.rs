@@ -42,7 +42,8 @@ pub struct TestbedSpec {
     pub durability: Durability,
     /// Whether each member has its own network namespace, which allows partitions. Needs root.
     pub namespaces: bool,
-    /// Whether each member has a disk of its own and can lose power, and replicas acknowledge from memory.
+    /// Whether each member has its own disk and can lose power. Replicas then acknowledge transactions before syncing them to
+    /// disk.
     pub power_cuts: bool,
     /// Number of clients that write continuously, in addition to the one writer that measures downtime.
     pub clients: u32,
@@ -145,7 +146,7 @@ impl Testbed {
         &self.cluster
     }
 
-    /// The total load: the measuring writer plus all clients.
+    /// The total load: the writer that measures downtime, plus all additional clients.
     fn load(&self) -> Load {
         Load { writers: Load::light().writers + self.spec.clients, ..Load::light() }
     }
@@ -372,7 +373,8 @@ fn reported_data_differences(view: &ClusterView) -> Vec<String> {
     view.members.iter().filter_map(problem).collect()
 }
 
-/// The data loss that the cluster reports since `before`: transactions, or for PostgreSQL bytes, which is an upper bound.
+/// The data loss that the cluster reports since `before`, in transactions. For PostgreSQL it is in bytes of WAL, which is an
+/// upper bound on the number of lost writes.
 fn reported_loss(before: &ClusterView, after: &ClusterView) -> u64 {
     after.history.iter().filter(|entry| entry.epoch > before.epoch).map(|entry| entry.lost).sum()
 }

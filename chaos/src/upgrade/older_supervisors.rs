@@ -1,5 +1,5 @@
-//! Faults while new agents run beside older supervisors. A cluster may stay like that for months, because a new supervisor
-//! costs a server restart.
+//! Faults while new agents run beside older supervisors. A cluster may stay like that for months, because replacing a supervisor
+//! restarts its database server.
 
 use std::time::Instant;
 

@@ -1,5 +1,6 @@
-//! If a commit's wait for replicas is cancelled, PostgreSQL still replies `INSERT 0 1` and only adds a warning. The driver logs
-//! warnings, so this tracing layer catches them for the statement that is being polled.
+//! Detects PostgreSQL commits whose wait for synchronous replicas was cancelled, so that they do not count as acknowledged.
+//! PostgreSQL still replies `INSERT 0 1` to such a commit, and only adds a warning. `sqlx` logs that warning, so a tracing layer
+//! catches it and attributes it to the statement that the current task is running.
 
 use std::cell::Cell;
 use std::fmt;

@@ -111,7 +111,8 @@ impl Samples {
         };
         let before = self.writable.get(&member).and_then(VecDeque::back).copied();
         if let Some((_, before)) = before {
-            // This member was writable before and after, so any member that was writable in between overlaps with it.
+            // This member was writable in its previous sample and in this one. Any other member that was writable between the two
+            // samples overlaps with it.
             let inner: Vec<(u64, u64)> = self
                 .writable
                 .iter()

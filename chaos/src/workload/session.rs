@@ -92,7 +92,8 @@ impl Session {
         match self {
             Self::Mysql(_) => {
                 let server_id = self.query_number("SELECT CAST(@@global.server_id AS SIGNED)", deadline).await?;
-                // Accept unknown IDs with pods, where the member list is not fixed and each new member has a new ID.
+                // On Kubernetes (`IdentifyBy::Address`), accept unknown server IDs. The member list is not fixed there, and each
+                // new member has a new ID.
                 let fixed = targets.identify_by == IdentifyBy::Port;
                 if fixed && !targets.members.iter().any(|target| target.member == server_id) {
                     return Err(SessionError::UnknownServer(address, server_id));
@@ -105,7 +106,8 @@ impl Session {
                 Ok(Server { member: packed >> 32, timeline: packed & 0xffff_ffff })
             }
             Self::Postgres(_) => {
-                // Port and timeline in one number; a server in recovery has no timeline of its own and takes no writes.
+                // Fetch the port in the high 32 bits of one number, and the timeline in the low 32 bits. A server in recovery
+                // accepts no writes, and reports timeline 0.
                 let packed = self
                     .query_number(&format!("SELECT current_setting('port')::bigint << 32 | {TIMELINE_SQL}"), deadline)
                     .await?;

@@ -124,7 +124,8 @@ pub async fn check_after_timeout<T>(outcome: Result<T>, cluster: &Cluster, write
         verify(&Targets::of(cluster)?, write_log, &[primary.0], 0, QUERY_TIMEOUT).await
     };
     match read.await {
-        // Only lost rows count: a write in flight has no outcome yet and would look like a phantom row.
+        // Check only for lost rows. A write in flight has no recorded outcome yet, so its row would look like one that must not
+        // exist.
         Ok(verified) => {
             worst_result(outcome, verified.iter().filter(|one| one.presence.lost > 0).try_for_each(MemberRows::ensure_intact))
         }

@@ -12,7 +12,8 @@ use super::session::Session;
 use super::targets::Targets;
 use crate::record::{Attempt, Outcome, Server, WriteLog};
 
-/// How many statements of one writer may be stuck at once.
+/// Maximum number of stuck statements per writer. A statement is stuck if it has no reply within `Load::detach_after`, and then
+/// continues in a background task.
 const MAX_STUCK: usize = 16;
 
 pub(super) struct Writer {

@@ -32,7 +32,7 @@ pub fn timed_out(message: impl Display) -> ! {
     std::panic::panic_any(TimeoutPanic(message.to_string()))
 }
 
-/// Records that this machine cannot run the test. The caller returns afterwards.
+/// Records that this machine cannot run the test. This does not end the test, so the test must return afterwards.
 pub fn skip(reason: impl Display) {
     eprintln!("SKIPPED: {reason}");
     journal::record(Kind::Skip, &reason.to_string());

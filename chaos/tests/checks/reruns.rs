@@ -7,7 +7,8 @@ use regent_testkit::{InTime as _, assert_in_time, skip, timed_out};
 
 use crate::{Outcome, run_chaos};
 
-/// On its nth run, acts as the nth `;`-separated entry of `$STEPS` says. Passes when no entry is left.
+/// A test with a scripted outcome. Its nth run takes the outcome from the nth `;`-separated entry of `$STEPS`. It passes when no
+/// entry is left.
 #[tokio::test]
 #[ignore = "a fixture that the tests below run"]
 async fn fixture() {
@@ -81,7 +82,7 @@ fn a_timeout_hides_no_other_failure() {
 }
 
 #[test]
-fn an_executable_that_exits_early_has_failed() {
+fn test_executable_that_exits_early_fails_without_a_rerun() {
     run_fixture("exit", &[]).assert_failed_after(1);
 }
 

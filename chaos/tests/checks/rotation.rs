@@ -19,14 +19,14 @@ const OTHER_SCRIPTS: &str = "deny install prepare programs retry scenario test t
     kube/turn kube/up kube/volumes";
 
 static TABLE: LazyLock<Table> = LazyLock::new(table);
-/// Indexed by seed.
+/// The cases that CI selects for each seed when no files have changed, indexed by seed.
 static PLANS: LazyLock<Vec<Vec<Case<'static>>>> = LazyLock::new(|| (0..SEEDS).map(|seed| plan(&TABLE, seed, &[])).collect());
 
 fn table() -> Table {
     Table::read(Path::new(table::PATH)).expect("read the table")
 }
 
-/// The words of each case's command.
+/// The shell command of each scenario variant on each engine, split at spaces.
 fn commands() -> Vec<Vec<String>> {
     let words = |case: Case<'_>| case.row.run.replace("$ENGINE", case.engine.as_str()).split(' ').map(str::to_owned).collect();
     table().cases().map(words).collect()

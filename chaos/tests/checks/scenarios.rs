@@ -35,7 +35,7 @@ fn unknown_scenario_name_fails_without_running_anything() {
 }
 
 #[test]
-fn without_flag_rejects_an_unknown_scenario_name() {
+fn excluding_an_unknown_scenario_name_is_an_error() {
     run_chaos(&["scenario", "--list", "--without=nodse"], &[]).assert_failed_after(0);
 }
 

@@ -1,4 +1,5 @@
-//! Unmodified connection pools recover from every fault on every connection route, and lose no acknowledged write.
+//! Unmodified connection pools recover from every fault and lose no acknowledged write, whether they connect through a router,
+//! HAProxy or a simulated Kubernetes Service.
 
 use std::process::Command;
 

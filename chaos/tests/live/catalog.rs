@@ -1,4 +1,4 @@
-//! The fault catalogue. Each engine prints one line per fault, and takes several minutes.
+//! Runs the faults of `regent_chaos::suite` on each engine. Each test prints one line per fault, and takes several minutes.
 
 use regent_chaos::cluster::{Binaries, Profile};
 use regent_chaos::report::Report;

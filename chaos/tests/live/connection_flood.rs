@@ -33,7 +33,7 @@ const MAX_FORWARDED: f64 = 80.0;
 const MEMORY_MAX: f64 = 160.0 * 1024.0 * 1024.0;
 /// The timeout of the kubelet's liveness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Long enough for a reclone.
+/// Time for the cluster to become healthy after a fault, which may include a reclone.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn connect(to: SocketAddr) -> Result<TcpStream> {

@@ -24,7 +24,7 @@ use regent_core::{EngineKind, MemberId};
 
 use crate::{common, scenario};
 
-/// Time for every agent to load new files.
+/// Time for every agent to load new certificate or password files.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long clients write before, between and after the steps.
@@ -148,6 +148,7 @@ async fn check_join_refused(cluster: &Cluster, removed: MemberId) -> Result<()> 
     }
 }
 
+/// Checks that the agent at `peer` redacts the cluster's status message when it replies to a removed member.
 async fn check_details_withheld(removed: &Tls, peer: &str) -> Result<()> {
     let replies = regent_consensus::call_address(removed, peer, &PeerRequest::ClusterStatus, LOGIN_TIMEOUT)
         .await

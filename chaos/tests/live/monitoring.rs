@@ -118,7 +118,7 @@ async fn check_metrics(cluster: &Cluster, primary: MemberId) -> Result<()> {
     Ok(())
 }
 
-/// Retries the check, because metrics lag slightly behind the state.
+/// Retries `check_metrics` until it passes, because metrics lag slightly behind the cluster's state.
 async fn wait_for_metrics(cluster: &Cluster, primary: MemberId) -> Result<()> {
     let started = Instant::now();
     while let Err(error) = check_metrics(cluster, primary).await {

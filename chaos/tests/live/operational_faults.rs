@@ -35,9 +35,10 @@ const FIRST_PRIMARY: MemberId = MemberId(1);
 const SMALL_DISK: MemberId = MemberId(2);
 /// The member that gets the wrong configuration and data.
 const FAULTY: MemberId = MemberId(3);
-/// Enough for two copies of an empty server.
+/// Size of the volume of `SMALL_DISK`: enough for two copies of a newly initialized data directory.
 const VOLUME_MIB: u32 = 640;
-/// Long, because a server whose disk was full may retry its write only once a minute.
+/// Time for the cluster to become healthy. It is long, because a server whose disk was full may retry its write only once a
+/// minute.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time for a change to show in the status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(40);
@@ -45,10 +46,10 @@ const SWITCHOVER_ATTEMPTS: u32 = 3;
 /// At most `MAX_RETRIES` failed attempts may occur in this window.
 const RETRY_WINDOW: Duration = Duration::from_secs(6);
 const MAX_RETRIES: f64 = 12.0;
-/// Longer than a primary may be unhealthy before a failover.
+/// How long the simulated backup holds its global read lock. An unhealthy primary would be failed over in less time.
 const BACKUP_LOCK_TIME: Duration = Duration::from_secs(9);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Long enough that a stalled replica can catch up on a slow disk.
+/// Time between two client writes. It keeps the write rate low enough that a stalled replica can catch up on a slow disk.
 const WRITE_INTERVAL: Duration = Duration::from_millis(8);
 
 struct Harness {
@@ -337,7 +338,7 @@ fn runs_half(index: u8) -> bool {
     common::selected_half().is_none_or(|half| half == index)
 }
 
-/// A lag that a replica can apply at once, in transactions or (PostgreSQL) bytes.
+/// A replication lag that is small enough for a switchover, in transactions or (PostgreSQL) bytes.
 fn small_lag(engine: EngineKind) -> u64 {
     if engine == EngineKind::Postgres { 1 << 20 } else { 100 }
 }
@@ -457,8 +458,8 @@ async fn run_faults(engine: EngineKind, data_root: &Path, previous: Option<(Engi
     worst_result(outcome, shutdown)
 }
 
-/// All volumes are full and also hold the agents' files, as in pods. Restarted agents must still commit Raft changes, because it
-/// is they who report that the volumes must grow.
+/// Fills every member's volume, which also holds the agent's files, as in a pod. Restarted agents must still commit Raft changes,
+/// because the agents are responsible for reporting that the volumes must grow.
 async fn all_disks_full(engine: EngineKind) -> Result<()> {
     println!("full disks everywhere");
     let cluster = Cluster::builder(engine).separate_disks(true).start().await?;

@@ -20,8 +20,8 @@ use crate::ensure_in_time;
 use crate::restore::archivers::Archivers;
 use crate::workload::{Session, Targets};
 
-/// The archiver buffers the WAL or binlog that it read before the outage. Writes this long after the outage began are not in that
-/// buffer.
+/// Pause between the steps that create the gap. The archiver buffers the WAL or binlog that it read before the repository outage.
+/// Writes made this long after the outage began are not in that buffer, so they fall into the gap.
 const ARCHIVER_DELAY: Duration = Duration::from_secs(3);
 /// Time for replicas to switch to a new log file, and for an upload to reach the repository.
 const SETTLE_TIME: Duration = Duration::from_secs(1);

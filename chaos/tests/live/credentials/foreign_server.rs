@@ -56,7 +56,7 @@ impl<'a> ForeignServer<'a> {
                 mysql_command("mariadbd"),
             ),
         };
-        // No path here contains a space.
+        // Splitting the command lines at spaces is safe, because none of their paths contains a space.
         let (program, args) = init_command.split_once(' ').context("split the command line")?;
         foreign.run(program, args.split(' '))?;
         let log = File::create(foreign.dir.join("server.log"))?;

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// An agent's memory limit in a pod.
 const MEMORY_LIMIT_MIB: f64 = 256.0;
-/// Together the requests exceed the memory limit.
+/// Number of concurrent requests. Their total size exceeds the memory limit.
 const REQUESTS: usize = 40;
 const REQUEST_BYTES: usize = 7 << 20;
 /// How long the end of each request is withheld.
@@ -54,7 +54,8 @@ async fn relay_withholding_end(listener: Arc<TcpListener>, to: String, until: In
     Ok(())
 }
 
-/// Returns the agent's peak memory in MiB.
+/// Sends the large requests to the primary's agent, and checks that it stays below the memory limit. Returns its peak memory in
+/// MiB.
 pub(crate) async fn check_memory_limit(cluster: &Cluster) -> Result<f64> {
     let view = cluster.wait_healthy(cluster.failover_timeout()).await?;
     let primary = view.primary.context("a primary")?;
