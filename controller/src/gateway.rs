@@ -61,7 +61,8 @@ impl Service for Gateway {
 }
 
 impl Gateway {
-    /// `anonymous` must have no credentials, because it carries those of callers. An empty `watched` means all namespaces.
+    /// `anonymous` must have no credentials of its own, because the gateway uses it to call the API server with each user's
+    /// token. An empty `watched` means all namespaces.
     #[must_use]
     pub fn new(client: Client, anonymous: Client, watched: Vec<String>) -> Self {
         let (identities, clusters) = (Cache::new(IDENTITY_TTL), Cache::new(PODS_TTL));

@@ -109,7 +109,8 @@ pub fn inject(pod: &Value, known: &[KnownImage], options: &Options) -> Result<In
 
 /// Injects a database member's pod, and returns the admission warnings.
 fn inject_member(pod: &mut Value, subject: Subject<'_>, known: &[KnownImage], options: &Options) -> Result<Vec<String>, Refusal> {
-    // Check names first, because the remains of an earlier injection would otherwise be reported as a port conflict.
+    // Check for names that Regent reserves before analyzing the pod. A container left from an earlier injection would otherwise
+    // be reported as a port conflict.
     write::check_names(subject.spec)?;
     let facts = Facts::of(subject, known)?;
     if facts.adoption == Some(Adoption::Return) {

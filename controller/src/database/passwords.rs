@@ -5,8 +5,9 @@
 //!              ─► the Secret publishes the new password
 //! ```
 //!
-//! A password is recorded before it is sent to the server, so an interrupted rotation resumes. If a Secret's next password equals
-//! its current one, the server may not know it: the Secret was recreated, or the data was restored.
+//! A password is recorded before it is sent to the server, so an interrupted rotation resumes. After a Secret is recreated or the
+//! data is restored, the server may not know the Secret's password. The controller then records the current password as the next
+//! one, so that it is sent to the server again.
 
 use std::collections::BTreeMap;
 
@@ -65,8 +66,8 @@ fn account_step(database: &Database, cluster: &ClusterName, observed: &ObservedS
     }
     if let Some(password) = cluster_password.filter(|password| creds.is_none_or(|creds| !creds.is_based_on(password))) {
         let (user, password, cluster_password_hash) = (account.user().to_owned(), password.clone(), fingerprint(password));
-        // Only PostgreSQL knows which of the application's two alternating user names is active. Setting the password again
-        // returns it.
+        // With PostgreSQL, rotations alternate the application's user name between `app` and `app_2`. Only the server knows which
+        // name is active. So set the password again, because the agent replies with the active name.
         let next = (database.spec.engine == Engine::Postgres).then(|| password.clone());
         return publish(&Credentials {
             user,
@@ -184,7 +185,8 @@ pub(super) fn accounts(database: &Database, cluster: &str, observed: &ObservedSt
     Account::ALL.into_iter().filter_map(entry_of).collect()
 }
 
-/// Whether the cluster's Secret also has the password. MySQL and MariaDB agents log in with it, and it outlives the `Database`.
+/// Whether the account's password is also stored in the cluster's Secret, which outlives the `Database`. MySQL and MariaDB agents
+/// log in with that password.
 pub(super) fn in_cluster_secret(account: Account) -> bool {
     account == Account::Application
 }
@@ -210,7 +212,8 @@ impl Credentials {
         if self.began.is_empty() { self.password == password } else { self.began == fingerprint(password) }
     }
 
-    /// The credentials after the server has set the next password. `is_shared`: the cluster's Secret also has it.
+    /// The credentials after the server has set the next password. `is_shared` is true if the new password is also stored in the
+    /// cluster's Secret.
     #[must_use]
     pub(super) fn rotated(&self, user: &str, old_until: Option<i64>, is_shared: bool) -> Self {
         let password = self.next.clone().unwrap_or_default();

@@ -39,7 +39,7 @@ pub(super) const FAST_REQUEUE: Duration = Duration::from_secs(5);
 const BACKOFF_DIVISOR: u32 = 20;
 const IDLE_REQUEUE: Duration = Duration::from_secs(60);
 
-/// One action of a plan. It may be repeated, unless it is an at-most-once step.
+/// One action of a plan. A later reconcile may repeat it, unless `Step::is_at_most_once` is true.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
     /// Sets annotations of a Backup.
@@ -99,7 +99,7 @@ pub enum Step {
         /// The recovery target.
         to: RestoreAction,
     },
-    /// Asks the member in `pod` for a major upgrade of its data, or of a copy.
+    /// Asks the member in `pod` to run a major upgrade of its data, or to rehearse the upgrade on a copy.
     Upgrade { pod: String, step: UpgradeStep },
     /// Sets an account's next password on the primary.
     Renew {
@@ -124,7 +124,7 @@ pub enum Step {
     Note { backup: String, state: BackupState },
     /// Takes or verifies a volume snapshot.
     Snapshot(SnapshotStep),
-    /// Deletes the object of a backup that has expired or is no longer in the repository.
+    /// Deletes the Backup resource with this name, because its backup has expired or is no longer in the repository.
     Forget(String),
     /// Creates or updates a CronJob that deletes backups older than `backup.disposeAfter`.
     ScheduleDisposal(Object),
@@ -380,7 +380,7 @@ pub(super) fn running_primary(view: &View) -> Option<&str> {
     (primary.state == "running").then_some(primary.name.as_str())
 }
 
-/// Pods of the members that have all data.
+/// The pods of the streaming replicas and of the running primary.
 pub(super) fn synced_pods(view: &View) -> impl Iterator<Item = &str> {
     let replicas = view.members.iter().filter(|member| member.state == "streaming").map(|member| member.name.as_str());
     replicas.chain(running_primary(view))
@@ -495,7 +495,8 @@ pub(super) fn condition(type_: &str, result: ConditionResult, stored: &[Conditio
 }
 
 impl Step {
-    /// Whether occasional retries are enough, for example because an older agent or Kubernetes version rejects the step.
+    /// Whether the step needs no fast requeue and does not count as a change in progress. Such a step may keep failing, for
+    /// example because an older agent or Kubernetes version rejects it.
     fn is_deferrable(&self) -> bool {
         match self {
             Self::Renew { told: credentials, .. } => credentials.user.is_empty(),
@@ -526,7 +527,7 @@ impl Plan {
         self
     }
 
-    /// Records that the database has no such account, so that it is not tried again.
+    /// Records that the database has no such account, so that later reconciles do not try to set its password.
     #[must_use]
     pub fn with_missing_account(mut self, account: Account) -> Self {
         self.status.accounts.insert(account.user().to_owned(), passwords::MissingSecret::NoAccount.message().to_owned());

@@ -68,7 +68,8 @@ pub(super) fn plan(database: &Database, observed: &ObservedState, now: &str) -> 
     (steps, Err(("ProxyNotReady", message + plan::name(database))))
 }
 
-/// `None` until the Service has an address family and the members have nodes for the proxies to avoid.
+/// The desired Deployment. `None` until the Service exists, because the proxies listen on its address family. A new Deployment
+/// also waits for a primary, so that the scheduler knows which nodes run members and can place the proxies elsewhere.
 fn deployment(database: &Database, spec: &ProxySpec, observed: &ObservedState, now: &str) -> Option<Object> {
     let is_ipv6 = observed.proxy.objects.get(&Kind::Service)?["spec"]["ipFamilies"][0] == "IPv6";
     let existing = observed.proxy.objects.get(&Kind::Deployment);

@@ -85,7 +85,7 @@ pub(super) fn strip_derived_status(backup: &mut Backup) {
     backup.status.take_if(|status| *status == BackupState::default());
 }
 
-/// Reconciling and Stalled are present only while they are true.
+/// Builds the summary conditions for `health`. Ready is always present, and Reconciling and Stalled only while they are true.
 fn conditions((health, reason, message): (Health, &str, &str), stored: &[Condition], now: &str) -> Vec<Condition> {
     let build = |type_, is_true: bool| {
         let result = if is_true { Ok(()) } else { Err(("", String::new())) };

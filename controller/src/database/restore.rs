@@ -100,8 +100,9 @@ fn plan_request(database: &Database, observed: &ObservedState) -> (Vec<Step>, Op
             let message = format!("refused: a restore is in progress; {} cancels it", next_annotation(database, "undo"));
             return (Vec::new(), record(pod, &message, false));
         }
-        // The restoring member reports no status. Refuse, or `undo` could apply to the previous restore, or two members restore
-        // at once.
+        // A restore was started, but no member reports it as running. Refuse `undo`, because it could roll back the previous
+        // restore instead. If the restoring member sent no report, refuse other requests too, or two members could restore at
+        // once.
         (undo, None, Some(started)) if undo || (target.is_some() && !observed.restores.contains_key(&started.by)) => {
             let message = "refused: the restoring member does not report its status: retry when it does, or set none to stop \
                 tracking that restore";
@@ -180,7 +181,8 @@ fn restore_annotation(database: &Database) -> Option<&str> {
 /// The annotation value for `target`, made unique by `id`.
 pub(crate) fn annotation_value(target: &str, id: &str) -> String {
     let value = format!("{target}/{id}");
-    // A hexadecimal ID would turn a transaction ID into an LSN, and a capitalized one would extend a time zone.
+    // Add `id-` if the ID would be parsed as part of the target. For example, `before 705/abcdef12` reads as an LSN, and
+    // `CET/Retry` as the name of a time zone.
     if parse_target(&value) == parse_target(target) { value } else { format!("{target}/id-{id}") }
 }
 
@@ -217,7 +219,8 @@ fn strip_repeat_suffix(request: &str) -> &str {
     request[..request.match_indices('/').map(|(at, _)| at).find(is_suffix).unwrap_or(request.len())].trim()
 }
 
-/// Selects pods as `regentctl restore` does: a member that retains pre-restore data, or else the one that takes backups.
+/// Selects the pods that receive the request, as `regentctl restore` does. A new restore goes to a member that retains
+/// pre-restore data, or else to the one that takes backups.
 fn select_pods(observed: &ObservedState, target: &RestoreAction) -> Vec<String> {
     let pods_where = |matches: fn(&RestoreReport) -> bool| {
         observed.restores.iter().filter(move |(_, report)| matches(report)).map(|(pod, _)| pod.clone())

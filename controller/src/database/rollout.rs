@@ -106,7 +106,8 @@ pub(super) fn refuse_version_change(
 ) -> RolloutPlan {
     let is_mixed = !same_major(database, tag, current);
     let min_partition = observed.set.as_ref().filter(|_| is_mixed).map_or(0, |set| set.partition);
-    // Revert a stopped database to the old tag. It has no pods, so Kubernetes would otherwise complete the upgrade.
+    // If the database was stopped during an upgrade, revert it to the old tag. A StatefulSet without pods counts as rolled out,
+    // so Kubernetes would otherwise start all pods with the new version.
     let old = upgrade::previous_tag(database, current).filter(|_| is_mixed && !database.spec.running);
     // Keep the upgrade status: a rollback needs it, and it is recorded nowhere else.
     let upgrade = database.status.as_ref().and_then(|status| status.upgrade.clone()).filter(|_| is_mixed);
@@ -171,12 +172,12 @@ pub(super) fn partition(database: &Database, observed: &ObservedState, hash: &st
 
 /// The highest ordinal whose pod is not yet updated and caught up.
 fn next_pod(database: &Database, observed: &ObservedState) -> i32 {
-    let is_done = |ordinal: &i32| observed.renewed.contains(ordinal) && has_copy(database, observed, *ordinal);
+    let is_done = |ordinal: &i32| observed.renewed.contains(ordinal) && is_pod_synced(database, observed, *ordinal);
     (0..scale::pod_count(database, observed)).rev().find(|ordinal| !is_done(ordinal)).unwrap_or(0)
 }
 
 /// Whether pod `ordinal` has all data: it is the running primary or a streaming replica.
-pub(super) fn has_copy(database: &Database, observed: &ObservedState, ordinal: i32) -> bool {
+pub(super) fn is_pod_synced(database: &Database, observed: &ObservedState, ordinal: i32) -> bool {
     let pod = format!("{}-{ordinal}", name(database));
     observed.view.as_ref().is_some_and(|view| synced_pods(view).any(|copy| copy == pod))
 }
@@ -187,11 +188,11 @@ fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) ->
     // Older servers cannot replicate from a newer primary, so during an upgrade an unsynced pod is always replaceable.
     let has_old_image = observed.set.as_ref().is_some_and(|set| set.older.is_some());
     let is_upgrading = has_old_image || database.status.as_ref().is_some_and(|status| status.upgrade.is_some());
-    if is_upgrading && observed.view.is_some() && !has_copy(database, observed, ordinal) {
+    if is_upgrading && observed.view.is_some() && !is_pod_synced(database, observed, ordinal) {
         return Vec::new();
     }
     let pods = scale::pod_count(database, observed);
-    let missing = (0..pods).filter(|other| *other != ordinal && !has_copy(database, observed, *other));
+    let missing = (0..pods).filter(|other| *other != ordinal && !is_pod_synced(database, observed, *other));
     let mut missing: Vec<String> = missing.map(|other| format!("{}-{other}", name(database))).collect();
     missing.extend(witness::unavailable_name(observed).map(str::to_owned));
     let max_missing = usize::try_from((pods - 1) / 2 - 1).unwrap_or(0);
@@ -201,8 +202,8 @@ fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) ->
     if has_running_primary(observed) && missing.len() > max_missing && !forced { missing } else { Vec::new() }
 }
 
-/// If no agent replies, this uses the pods' role labels, because the agents may be unreachable only for the controller. A stalled
-/// primary counts, because it may recover.
+/// Whether a primary is running. A stalled primary counts, because it may recover. If no agent replies, the pods' role labels
+/// decide, because the agents may be unreachable only for the controller.
 fn has_running_primary(observed: &ObservedState) -> bool {
     observed.view.as_ref().map_or(observed.has_primary, |view| running_primary(view).is_some())
 }
@@ -238,8 +239,9 @@ pub(super) fn switchover_step(database: &Database, observed: &ObservedState, has
     Some(Step::MakeWay { pod: pod.to_owned(), to: to.to_owned() })
 }
 
-/// Limits retries of [`switchover_step`]. A stuck StatefulSet requests it at every reconcile, and each failed switchover ends all
-/// sessions.
+/// Whether the retry limit allows another [`switchover_step`]. While a rollout is stuck, every reconcile plans that step, and
+/// each failed switchover ends all sessions. In the history, a failed switchover is an entry whose old and new primary are the
+/// same.
 pub(super) fn may_switch_over(observed: &ObservedState, now: &str) -> bool {
     let now_ms = now.parse::<Timestamp>().map_or(0, |now| now.as_millisecond().unsigned_abs());
     let history = observed.view.iter().flat_map(|view| view.history.iter().rev());

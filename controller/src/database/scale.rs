@@ -37,7 +37,7 @@ pub(super) fn scale_down_blocker(database: &Database, observed: &ObservedState) 
 fn first_unsynced(database: &Database, observed: &ObservedState) -> Option<i32> {
     let desired = database.spec.members;
     observed.set.as_ref().filter(|set| set.members > desired)?;
-    (0..desired).find(|ordinal| !rollout::has_copy(database, observed, *ordinal))
+    (0..desired).find(|ordinal| !rollout::is_pod_synced(database, observed, *ordinal))
 }
 
 #[cfg(test)]

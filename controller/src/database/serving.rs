@@ -12,7 +12,8 @@ pub(super) fn writable_pod(view: &View) -> Option<&str> {
     running_primary(view).filter(|_| view.not_serving().is_none())
 }
 
-/// Whether no primary runs with a valid lease. An overloaded or blocked primary still counts as running: it has sessions to lose.
+/// Whether no primary runs with a valid lease. An overloaded or blocked primary still counts as running, because replacing its
+/// pod would end client sessions.
 pub(super) fn has_no_primary(view: &View) -> bool {
     let cause = view.not_serving().and_then(|serving| serving.cause());
     running_primary(view).is_none() || matches!(cause, Some(Reason::QuorumLost | Reason::NoPrimary | Reason::LeaseExpired))
@@ -31,7 +32,8 @@ pub(super) fn check(database: &Database, observed: &ObservedState) -> ConditionR
     if observed.view.as_ref().and_then(writable_pod).is_some() {
         return Ok(());
     }
-    // Use a fixed message for `NoPrimary`: the agent's changes with each step of a failover, and each change costs a status write.
+    // Use a fixed message for `NoPrimary`. The agent's message changes with each step of a failover, and each change costs a
+    // status write.
     let verdict = observed.view.as_ref().and_then(View::not_serving).filter(|serving| serving.cause() != Some(Reason::NoPrimary));
     let cause = verdict
         .map(|serving| (serving.cause().unwrap_or(Reason::NoPrimary).code(), format!("{}. {}", serving.message, serving.remedy)));

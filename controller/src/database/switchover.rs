@@ -1,4 +1,4 @@
-//! Switchover requested by an annotation. It needs permission to edit the `Database`, and no cluster credentials.
+//! Switchover requested by an annotation. The user needs permission to edit the `Database`, but no cluster credentials.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -8,7 +8,8 @@ use super::plan::{Step, name, running_primary};
 
 /// Annotation: the target pod, or `any`. A suffix after `/` makes the request distinct from the last one.
 pub const SWITCHOVER: &str = "regent.dev/switchover";
-/// The suffix of a running switchover's status message in release `2485ba03`, which has no field `from`.
+/// Release `2485ba03` did not write `status.switchover.from`. In a status from that release, the former primary is the part of
+/// the message before this suffix.
 const LEGACY_SUFFIX: &str = " hands over";
 /// Selects the best replica.
 const ANY_REPLICA: &str = "any";

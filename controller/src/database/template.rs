@@ -1,5 +1,5 @@
-//! Renders the ServiceAccount, NetworkPolicy and StatefulSet of a database, like the chart `regent-database`. The webhook and the
-//! cluster controller do the rest, as for any StatefulSet.
+//! Renders the ServiceAccount, NetworkPolicy and StatefulSet of a database, like the chart `regent-database`. The webhook then
+//! injects the agent and the cluster controller creates the cluster's other objects, as for a user-managed StatefulSet.
 
 use regent_core::pod_env;
 use serde_json::{Map, Value, json};
@@ -23,7 +23,8 @@ pub const SPEC_HASH: &str = "regent.dev/made-of";
 pub const MEMBERS: &str = "regent.dev/members";
 /// The volume with the initialization scripts.
 pub const SCHEMA: &str = "first-schema";
-/// Environment variables of the server container that name the extra accounts that the agent creates.
+/// `OWNER` and `READER` are environment variables of the server container. They name the owner and read-only accounts, which the
+/// agent creates.
 pub const OWNER: &str = pod_env::APP_OWNER;
 const READER: &str = pod_env::APP_READER;
 /// The Secret key of the script that created the read-only account of older databases.
@@ -124,7 +125,8 @@ fn labels(name: &str, engine: Engine) -> Value {
     json!({ "app.kubernetes.io/name": engine.as_str(), INSTANCE_LABEL: name, "app.kubernetes.io/component": "database" })
 }
 
-/// Includes Regent's cluster label, because unrelated pods may have the same instance label.
+/// The label selector of the members' pods. It includes Regent's cluster label, because unrelated pods may have the same instance
+/// label.
 pub(super) fn selector(name: &str) -> Value {
     json!({ "matchLabels": { names::CLUSTER: name, INSTANCE_LABEL: name } })
 }
@@ -192,7 +194,8 @@ fn stateful_set_spec(name: &str, database: &Database, input: &RenderInput) -> Va
     })
 }
 
-/// Restores `durability`, because cluster settings in `spec.pod` replace the whole annotation.
+/// Writes `spec.durability` back into the `regent.dev/settings` annotation. If `spec.pod` sets that annotation, merging it into
+/// the template replaces the whole value.
 fn keep_durability(template: &mut Value, spec: &DatabaseSpec) {
     let annotations = template.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let Some(annotations) = annotations.filter(|_| spec.durability != Durability::default()) else { return };
@@ -353,7 +356,8 @@ fn env_vars(name: &str, engine: Engine, accounts: ExtraAccounts) -> Value {
 }
 
 impl RenderedObjects {
-    /// Hashes the objects rather than the spec, because another controller version may render the same spec differently.
+    /// Renders the objects and computes their hash. The hash covers the objects rather than the spec, because another controller
+    /// version may render the same spec differently.
     #[must_use]
     pub fn new(database: &Database, input: &RenderInput) -> Self {
         let objects = objects(database, input);

@@ -31,8 +31,8 @@ pub struct CurrentTuning {
 
 impl Tuned {
     /// Derives the parameters; `spec.settings` override them. `storage` is the initial volume size, so that an expansion restarts
-    /// no server. Servers keep their `current` parameters until the spec changes, so that a controller upgrade restarts none
-    /// either.
+    /// no server. If the `current` parameters are what an older controller derived from the same spec, they are kept. So a
+    /// controller upgrade restarts no server either.
     #[must_use]
     pub fn of(spec: &DatabaseSpec, storage: &str, current: Option<&CurrentTuning>) -> Self {
         let memory = parse_bytes(&spec.memory).unwrap_or(2 * GIB);

@@ -111,7 +111,8 @@ fn current_stage(
     let started = observed.set.is_some() && !same_major(database, change.tag, change.current);
     let confirmed = confirmed_version(database) == Some(change.wanted);
     match (database.spec.running, started) {
-        // Without pods, Kubernetes applies the new version to all of them. So a stopped database proceeds only if confirmed.
+        // A StatefulSet without pods counts as rolled out, so all pods would start with the new version. A stopped database
+        // therefore keeps the new tag only if the user has confirmed the upgrade.
         (false, true) if confirmed => Stage::AllPods,
         (false, _) => Stage::Waiting(format!("the upgrade to {} is waiting: the database is stopped", change.wanted)),
         (true, true) => canary_stage(database, observed, change.wanted, confirmed, now),
@@ -175,7 +176,7 @@ fn canary_stage(database: &Database, observed: &ObservedState, wanted: &str, con
     });
     let past_canary = observed.renewed.iter().any(|number| *number < last) || all_data_too_new(observed, &pod);
     match (canary_ready, confirmed, maintenance_window_blocker(database, now)) {
-        // A rollout that went past the canary is completed.
+        // Finish the upgrade if it has already reached a member other than the canary.
         _ if past_canary => Stage::AllPods,
         (false, _, Some(message)) if observed.renewed.is_empty() => Stage::Canary("WaitsForWindow", message),
         (false, ..) => Stage::Canary(

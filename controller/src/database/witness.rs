@@ -1,4 +1,5 @@
-//! The witness of a `Database` with two members: a third vote in its own StatefulSet. `kubectl explain` shows the spec's comments.
+//! The witness of a `Database` with two members: a third Raft voter in its own StatefulSet. `kubectl explain` shows the doc
+//! comments of [`WitnessSpec`].
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use crate::cluster::members::{Member, View};
 use crate::cluster::objects::{Kind, Object};
 use crate::names;
 
-/// The annotations of the members that also apply to an agent without a server.
+/// The annotations that the witness's pod copies from the members' pods. They also apply to an agent without a database server.
 const SHARED_ANNOTATIONS: [&str; 5] =
     ["regent.dev/engine", "regent.dev/settings", "regent.dev/notifications", "regent.dev/token-needs-tls", "linkerd.io/inject"];
 

@@ -22,8 +22,8 @@ const WRITE_PATHS: [&str; 6] = ["/switchover", "/pause", "/resume", "/backups", 
 
 /// The caller's role for one database, or for the whole namespace if `name` is empty.
 ///
-/// No role adds privileges: an admin can already read the cluster's token, and an operator can request or undo the same actions
-/// by editing the `Database`.
+/// A role allows nothing beyond the caller's Kubernetes permissions. A caller who gets `Admin` can already read the cluster's
+/// token. A caller who gets `Operate` can request or undo the same actions by editing the `Database`.
 pub(super) async fn identify(caller: &Upstream, namespace: &str, name: &str) -> Result<Identity, Problem> {
     let secret = ClusterName::parse(name).map(|cluster| cluster.shared()).unwrap_or_default();
     let (user, can_read, can_edit, can_read_token) = try_join4(

@@ -128,7 +128,7 @@ impl Cluster {
         }
     }
 
-    /// Fails only if no member can be read.
+    /// Reads each member's journal, starting at `from_ms`. Fails only if no journal can be read.
     pub(super) async fn journals(&self, from_ms: u64) -> Result<Journals, Problem> {
         let results = join_all(self.pods.iter().map(|pod| read_pages(from_ms, move |path| self.journal_page(pod, path)))).await;
         let mut journals = Journals::default();

@@ -32,7 +32,7 @@ pub(super) struct EvictionGuard {
 
 impl Slots {
     pub(super) fn new() -> Self {
-        // No lower limit per address: behind an Ingress, all clients share one.
+        // One address may use all slots, because all clients behind an Ingress share one address.
         let limiter = Limiter::new(Limits { all: CONNECTIONS_MAX, each: CONNECTIONS_MAX, yields: Eviction::Oldest });
         Self { limiter, guard_permits: Arc::new(Semaphore::new(CONNECTIONS_MAX / 2)) }
     }

@@ -41,7 +41,8 @@ const CONTROL_DIR: &str = "/run/regent-door";
 const SUPERVISOR_SOCKET: &str = "/run/regent-door/supervisor.sock";
 const RUN_DIR: &str = "/run/regent/db";
 pub(crate) const STATE_DIR: &str = "/var/lib/regent";
-/// The only subdirectory of the agent's directory that the archive container sees.
+/// The subdirectory for files that the agent shares with the backup archiver. The archiver's container sees no other part of the
+/// agent's directory.
 pub(crate) const EXCHANGE_SUBDIR: &str = "exchange";
 pub(super) const SECRET_DIR: &str = "/etc/regent/secret";
 /// Kubernetes mounts the ServiceAccount token here in every container that has no other mount at this path.
@@ -155,9 +156,9 @@ pub(crate) fn volumes(facts: &Facts) -> Vec<Value> {
     volumes
 }
 
-/// The init container that copies Regent's binary. It fails on an existing database unless the user chose what to do with it, so
-/// a rollout stops at its first pod and the others keep serving. Without `has_raft_volume`, the Raft log is on the data volume,
-/// in a directory that the agent's user must own.
+/// The init container that copies Regent's binary. It fails if the volume has an existing database, unless the user has set
+/// `regent.dev/existing-data`. A rollout then stops at its first pod, and the other pods keep serving. Without `has_raft_volume`,
+/// the container also creates the directory for the Raft log on the data volume. The agent's user must own that directory.
 pub(crate) fn install_container(facts: &Facts, options: &Options, has_raft_volume: bool) -> Value {
     let mut command = vec!["/regent", "install"];
     let mut mounts = vec![json!({ "name": BIN_VOLUME, "mountPath": "/regent-bin" })];
@@ -195,9 +196,9 @@ pub(crate) fn install_container(facts: &Facts, options: &Options, has_raft_volum
     })
 }
 
-/// Creates the agent's directory early, so that a mount can hide it from a user's sidecar that starts before `install`.
-/// `detects_data`: also check for an existing database, which must wait until the user's init containers have prepared the
-/// volume.
+/// The init container that creates the agent's directory early, so that a mount can hide it from a user's sidecar that starts
+/// before `install`. With `detects_data`, it also checks for an existing database. That check must not run before the user's init
+/// containers have prepared the volume.
 pub(crate) fn mkdir_container(install: &Value, facts: &Facts, detects_data: bool) -> Value {
     let mut container = install.clone();
     container["name"] = json!(MKDIR_CONTAINER);

@@ -198,7 +198,8 @@ fn parse_port(value: &str) -> Result<u16, Refusal> {
     port.ok_or_else(|| invalid_annotation(PORT, value, "give a number from 1 to 65535"))
 }
 
-/// The limit leaves room below 2^32, because the member ID is also the server ID and later members count up from it.
+/// Parses the first member's ID. Member IDs are also 32-bit server IDs, and later members count up from this one. So the maximum
+/// leaves a margin below 2^32.
 fn parse_first_id(value: &str) -> Result<u32, Refusal> {
     let id = value.parse().ok().filter(|id| (1..=4_000_000_000).contains(id));
     id.ok_or_else(|| invalid_annotation(migration::FIRST_MEMBER_ID, value, "give a number from 1 to 4000000000, for example 101"))

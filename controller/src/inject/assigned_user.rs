@@ -1,4 +1,5 @@
-//! UIDs that the platform assigns (OpenShift). A pod has one before injection, but its template has none.
+//! A placeholder for UIDs that the platform assigns. OpenShift gives a pod its UID before injection, but a pod template has none.
+//! Injection needs a UID, so it uses a placeholder and removes it from the result.
 
 use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::Value;

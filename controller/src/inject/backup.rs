@@ -97,7 +97,7 @@ pub(crate) const SCRATCH_DIR: &str = "/scratch";
 const URL_HINT: &str =
     "use s3://bucket/path, gs://bucket/path, az://container/path, or file:///backups for a volume named regent-backup";
 
-/// Does not contact the repository, because only the pod has the credentials.
+/// Parses the backup annotations. It does not contact the repository, because only the pod has the credentials.
 pub(crate) fn parse(all: &BTreeMap<String, String>) -> Result<Backups, Refusal> {
     let policy = match all.get(STORE) {
         Some(url) => Some(backup_tuning::parse(all, parse_policy(all, url)?)?),

@@ -26,7 +26,7 @@ pub(crate) fn configure(agent: &mut InheritedVariables, engine: EngineKind, secr
     Ok(())
 }
 
-/// Without the Secret the pod still starts, but rejects all clients and reports why.
+/// The volume with the rules' Secret. If the Secret is missing, the pod still starts, but rejects all clients and reports why.
 pub(crate) fn volume(secret: &str) -> Value {
     json!({ "name": VOLUME, "secret": { "secretName": secret, "defaultMode": 0o440, "optional": true } })
 }

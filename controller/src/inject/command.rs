@@ -1,7 +1,7 @@
 //! Derives the server's binary and database parameters from the container's command and arguments.
 //!
-//! The image's entrypoint is dropped, because it would initialize every empty volume. Arguments become named parameters, because
-//! the agent adds its own before (`--no-defaults` must be first) and after them.
+//! The image's entrypoint is dropped, because it would initialize every empty volume. The arguments are converted to named
+//! parameters, because the agent puts its own arguments before and after them. For example, `--no-defaults` must come first.
 
 use std::collections::BTreeMap;
 

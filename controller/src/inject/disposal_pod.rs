@@ -19,7 +19,8 @@ pub(crate) fn disposal_pod_spec(member: &Pod, cluster: &str, cluster_id: &str) -
     volumes.extend(named("volumes", backup::VOLUME).filter(|_| repository.is_directory()));
     let url = format!("{}/{}", repository.url.trim_end_matches('/'), member.namespace()?);
     let mut command = vec!["/regent", "dispose", "--store", &url, "--cluster", cluster, "--cluster-id", cluster_id];
-    // Also delete dependent incremental backups. Those of a deleted Database would otherwise keep their expired full backup.
+    // Also delete the incremental backups that depend on an expired full backup. After a Database is deleted, they would
+    // otherwise prevent the deletion of that full backup.
     command.push("--with-dependents");
     command.extend(options.iter().flat_map(|options| ["--store-options", options]));
     let mut pod = json!({

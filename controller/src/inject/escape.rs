@@ -1,6 +1,6 @@
 //! Keeps the kubelet from expanding `$(NAME)` in text that Regent puts into a pod.
 //!
-//! Containers are built from plain text. This pass over the finished pod is the only place that escapes it.
+//! The code that builds containers uses unescaped text. Only [`escape_added`] escapes it, in one pass over the finished pod.
 
 use std::collections::HashSet;
 

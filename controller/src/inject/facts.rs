@@ -139,7 +139,8 @@ impl Facts {
         settings.iter().try_for_each(|(name, value)| server_settings::check_value(engine, name, value))?;
         let mut warnings = warnings(container, spec, engine, &annotations.unknown, &inherited);
         warnings.extend(same_uid_warning(spec, index, account.uid));
-        // Warn about these SQL parameters rather than refuse them, because existing pods had them before the check was added.
+        // Initialization SQL in a parameter may only set session variables. Warn about other statements rather than refuse the
+        // pod, because existing pods had them before the check was added.
         let ignored = settings.iter().filter_map(|(name, value)| server_settings::check_init_sql(engine, name, value).err());
         warnings.extend(ignored.map(|error| format!("this is ignored: {error}")));
         warnings.extend(adoption::arguments_warning(annotations.adoption, &managed));
@@ -270,7 +271,8 @@ fn os_account(container: &Container, spec: &PodSpec, known: Option<&KnownImage>,
     }
 }
 
-/// Other containers with the database's UID could modify any of its files that they mount, and kill its processes.
+/// Warns about other containers that run with the database's UID. They could modify any database files that they mount, and kill
+/// the database's processes.
 fn same_uid_warning(spec: &PodSpec, database: usize, uid: i64) -> Option<String> {
     let pod_uid = spec.security_context.as_ref().and_then(|pod| pod.run_as_user);
     let is_same =

@@ -230,7 +230,8 @@ impl<'a> Reference<'a> {
         };
         let repository = match path.split_once('/') {
             Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => {
-                // Keep a private registry's host before a bare name, so that it does not match: `mysql` there could be any image.
+                // Keep the host in a name such as `registry.example/mysql`, so that it matches no known image. In a private
+                // registry, `mysql` could be any image.
                 if rest.contains('/') || host.ends_with("docker.io") { rest } else { path }
             }
             _ => path,

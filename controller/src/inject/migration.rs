@@ -22,7 +22,8 @@ pub(crate) fn configure(agent: &mut InheritedVariables, secret: Option<&str>, fi
     agent.env.extend(first_id.map(|id| json!({ "name": pod_env::FIRST_ID, "value": id.to_string() })));
 }
 
-/// The Secret is optional, because it is not needed after the cutover. Until then, the first agent waits for it.
+/// The volume with the source server's Secret. The Secret is optional, because it is not needed after the cutover. If it is
+/// missing before then, the first member's agent waits for it.
 pub(crate) fn volume(secret: &str) -> Value {
     json!({ "name": VOLUME, "secret": { "secretName": secret, "defaultMode": 0o440, "optional": true } })
 }

@@ -63,7 +63,7 @@ pub(crate) fn configure(agent: &mut InheritedVariables, targets: &[NotificationT
     agent.mounts.push(json!({ "name": VOLUME, "mountPath": MOUNT_PATH, "readOnly": true }));
 }
 
-/// The Secrets are optional, because a missing one must not keep the database from starting.
+/// The volume with the targets' Secrets. They are optional, because a missing one must not keep the database from starting.
 pub(crate) fn volume(targets: &[NotificationTarget]) -> Option<Value> {
     let source = |NotificationTarget { secret, .. }: &NotificationTarget| {
         let items = ["url", "key", "ca.crt"].map(|key| json!({ "key": key, "path": format!("{secret}/{key}") }));

@@ -81,8 +81,8 @@ fn pod(database: &Database, proxy: &ProxySpec, container: &Value) -> Value {
         "nodeSelector": proxy.node_selector,
         "tolerations": proxy.tolerations,
         "affinity": { "podAntiAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [spread] } },
-        // Prefer nodes without members. Anti-affinity would also repel the members, and could push two onto one node. A skew of 2
-        // gives this less weight than keeping the proxies apart.
+        // Prefer nodes without members. Pod anti-affinity would also keep members away from the proxies' nodes, which could push
+        // two members onto one node. `maxSkew: 2` gives this preference less weight than keeping the proxies apart.
         "topologySpreadConstraints": [{
             "maxSkew": 2, "topologyKey": NODE_TOPOLOGY_KEY, "whenUnsatisfiable": "ScheduleAnyway",
             "labelSelector": template::selector(cluster),

@@ -4,7 +4,7 @@
 //!   [ VolumeSnapshotContent ─► VolumeSnapshot, for another namespace ] ─► claim of the first member ─► StatefulSet
 //! ```
 //!
-//! The claim is created before the pods and records its source, so a later reconcile finds it there.
+//! The claim is created before the pods. An annotation on it records the restore source, for later reconciles to read.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -137,8 +137,8 @@ fn first_claim_name(new: &Database) -> String {
 }
 
 /// Imports the VolumeSnapshotContent `original` into the namespace of `new`. Returns the VolumeSnapshot's name and the objects to
-/// create. They are deleted with `original` or `new`, and the storage keeps the snapshot. Fails until the storage reports a
-/// snapshot handle.
+/// create. Kubernetes deletes the new VolumeSnapshotContent together with `original`, and the VolumeSnapshot together with `new`.
+/// Deleting these two objects leaves the snapshot in the storage system. Fails until `original` has a snapshot handle.
 pub(crate) fn import_snapshot(new: &Database, original: &DynamicObject) -> Result<(String, Vec<Object>), String> {
     let (spec, handle) = (&original.data["spec"], &original.data["status"]["snapshotHandle"]);
     if !handle.is_string() || !spec["driver"].is_string() {

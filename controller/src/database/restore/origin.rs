@@ -83,7 +83,8 @@ pub fn resolve(
     let at = at.transpose()?;
     let at_param = at.map(|at| format!("?at={at}")).unwrap_or_default();
     let history_id = backup.map(|backup| backup.state().founding).unwrap_or_default();
-    // Name the backup history if a restore or upgrade has replaced it, because a time alone could select another history.
+    // A restore or upgrade starts a new backup history. If the backup belongs to an earlier history, add that history's ID
+    // (`founding`) to the URL, because a time alone could select another history.
     let history_param = if history_id.is_empty() { String::new() } else { format!("&founding={history_id}") };
     let location = SourceLocation {
         store: format!("{}/{namespace}/{name}{at_param}{history_param}", repo.store.trim_end_matches('/')),

@@ -30,8 +30,8 @@ pub(crate) fn desired_bytes(database: &Database, observed: &ObservedState) -> u6
     next_size(current).min(limit)
 }
 
-/// The size that a volume has or reaches by automatic expansion. Larger requests are ignored: they were manual, and may be
-/// reverted.
+/// The size that a volume has, or is reaching by automatic expansion. A pending request for more than one expansion step is
+/// ignored, because a user made it and may still revert it.
 fn expanded_size(claim: &Claim) -> u64 {
     if claim.has > 0 && claim.wanted > next_size(claim.has) { claim.has } else { claim.wanted }
 }

@@ -286,8 +286,9 @@ fn next_confirmation(previous: &str, wanted: &str) -> String {
     number.map_or_else(|| wanted.to_owned(), |number| format!("{wanted}/{}", number.saturating_add(1)))
 }
 
-/// The error and Unix time (ms) of the last failed rehearsal. One that was killed or ran out of disk space left no record. The
-/// member's last error is used then, unless it is older than `since`, when this version was requested.
+/// The error and Unix time (ms) of the last failed rehearsal. A rehearsal that was killed or ran out of disk space is missing
+/// from `recorded`, so the error in `report` takes precedence. That error is ignored if it is older than `since`, the time at
+/// which the user requested this version.
 fn last_rehearsal_failure<'t>(report: &'t RestoreStatus, recorded: Option<&'t Rehearsal>, since: u64) -> Option<(&'t str, u64)> {
     let is_last = report.upgrade == Some(UpgradeStep::Rehearse) && !report.error.is_empty() && report.ended_ms >= since;
     let last = is_last.then_some((report.error.as_str(), report.ended_ms));
