@@ -1,11 +1,12 @@
-//! Fuzz target for the replicated state, with one command per line. A command that panics would crash every member at every start.
+//! Fuzz target for the state that Raft replicates. The input has one JSON command per line. Members replay the Raft log, so a
+//! command that panics would crash every member at every start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use regent_core::state::{ClusterIdentity, ClusterState, Command, MemberInfo, PromotionDecision, PromotionReason};
 use regent_core::{EngineKind, Epoch, MemberId, Position, Settings};
 
-/// No command may panic, and the resulting state must survive serialization.
+/// Applies the commands in `bytes` to an empty state. No command may panic, and the resulting state must survive serialization.
 pub(crate) fn run(bytes: &[u8]) {
     let mut state = ClusterState::default();
     for line in bytes.split(|byte| *byte == b'\n') {

@@ -1,6 +1,7 @@
-//! Model of durability: sync set (the replicas that may acknowledge commits), minimum promotion position (the writes that every
-//! candidate for promotion must have), freeze (a replica stops receiving for a failover), promotion and rejoin. See
-//! docs/development/failover-protocol.md.
+//! Model of durability. It covers sync set changes, freezes, promotions and rejoins (docs/development/failover-protocol.md). The
+//! *sync set* is the set of replicas that may acknowledge commits. A *freeze* stops a replica from receiving during a failover.
+//! The *minimum promotion position* is the set of writes that every candidate for promotion must have. The *coordinator* is the
+//! Raft leader, which runs failovers. A *ballot* numbers each election or failover attempt.
 //!
 //! ```text
 //!   coordinator ──ballot──► Freeze / Follow / Promote ──► members (record, server, history)

@@ -44,7 +44,7 @@ pub struct Label {
     /// `{m}` stands for `member`, `{n}` for `number`, and `{o}` for `number` as a member's letter.
     pub template: &'static str,
     pub member: u8,
-    /// An epoch, a ballot or another member.
+    /// The value for `{n}` or `{o}` in `template`, such as an epoch or another member's index.
     pub number: u8,
 }
 

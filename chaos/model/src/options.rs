@@ -24,7 +24,7 @@ pub struct Bounds {
     pub sole_voter: bool,
     /// A bit mask of the members that must not be promoted.
     pub nofailover: u8,
-    /// Whether replicas acknowledge unsynced writes, which a power failure can lose.
+    /// Whether replicas acknowledge writes before they are on disk. A power failure can lose such writes.
     pub memory_acks: bool,
     /// Check only what clients can observe: lost writes and two writers. Gives longer counterexamples.
     pub client_visible_only: bool,

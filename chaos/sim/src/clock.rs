@@ -25,7 +25,7 @@ pub struct MachineClock {
 }
 
 impl MachineClock {
-    /// Reads both clocks at the true instant `now`.
+    /// Reads both clocks at `now`, which is true time: the simulation's own time, without drift.
     #[must_use]
     pub fn read(&self, now: Micros) -> Clocks {
         Clocks {

@@ -24,7 +24,7 @@ pub struct Node {
     pub paused_until: Micros,
     /// The member's durable state, as it is on disk.
     pub record: Record,
-    /// The newest record that is being written.
+    /// The newest version of `record` that the agent has begun to write to disk.
     pub pending_record: Option<Record>,
     /// The disk is busy with earlier records until then.
     pub disk_busy_until: Micros,
@@ -44,7 +44,8 @@ pub struct Node {
     /// When the node last heard from the Raft leader.
     pub leader_heard_at: Micros,
     pub election_timeout: Micros,
-    /// The last position that the member reported for a failover. A negative control replays it in a later failover.
+    /// The last position that the member reported for a failover. [`crate::Control::AnswerOfAnOlderFreeze`] replays it in a later
+    /// failover.
     pub stale_reply: Option<FrozenAnswer>,
 }
 
@@ -54,7 +55,7 @@ pub struct Agent {
     pub incarnation: u64,
     pub last_tick: Micros,
     pub member: Member,
-    /// The coordinator state machine, with its term.
+    /// The Raft term and the state machine of the coordinator, which runs failovers on the Raft leader.
     pub coordinator: Option<(u64, Coordinator)>,
     /// The term in which the agent believes that it is the Raft leader.
     pub leader_term: Option<u64>,

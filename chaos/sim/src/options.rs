@@ -28,7 +28,7 @@ pub struct Options {
     pub engine: EngineKind,
     /// With `Async`, only the lease prevents two writers.
     pub durability: Durability,
-    /// Replicas acknowledge unsynced writes, which a machine crash can lose.
+    /// Replicas acknowledge writes before they are on disk. A machine crash can lose such writes.
     pub memory_acks: bool,
     /// `stall_tolerance_ms` of the cluster.
     pub stall_tolerance_ms: u64,

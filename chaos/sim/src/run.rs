@@ -51,7 +51,7 @@ pub fn run(options: Options) -> Report {
     }
 }
 
-/// Returns the recovery time.
+/// Bootstraps the cluster, injects faults and ends them. Returns how long the cluster then took to become healthy.
 fn simulate(world: &mut World) -> Micros {
     run_until_healthy(world, BOOTSTRAP_TIMEOUT);
     if world.checks.violation.is_some() {

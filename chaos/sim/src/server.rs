@@ -80,7 +80,7 @@ pub struct WaitingCommit {
     pub id: WriteId,
     /// The index in the history.
     pub index: usize,
-    /// `false` for a marker, which the agent writes to verify that replicas acknowledge.
+    /// Whether a client sent the write. `false` for the test write with which the agent verifies that replicas acknowledge.
     pub from_client: bool,
     pub acked_by: BTreeSet<usize>,
 }

@@ -31,7 +31,7 @@ use crate::raft::Raft;
 use crate::random::Random;
 use crate::server::Server;
 
-/// More events than this at one instant count as a livelock, in which a real agent would stop responding to its peers.
+/// More events than this at one instant count as a livelock. In such a loop, a real agent would stop responding to its peers.
 const MAX_EVENTS_AT_ONCE: u32 = 10_000;
 
 /// An event that happens once.

@@ -16,7 +16,7 @@ pub(super) async fn set_up(old: &OldServer<'_>, login: &str) -> Result<()> {
     let grant =
         format!("GRANT {PRIVILEGES}{} ON *.* TO {login}@'%' WITH GRANT OPTION", if is_mysql { "" } else { ", SLAVE MONITOR" });
     let table = "CREATE TABLE mysql.provider_heartbeat (id INT PRIMARY KEY, beats INT) ENGINE=InnoDB";
-    // The user's stored routines run as root, so root must lose these privileges too.
+    // On MySQL, revoke the privileges that bypass `read_only` from root too, because the source's stored routines run as root.
     let revoke = if is_mysql { "REVOKE SUPER, CONNECTION_ADMIN ON *.* FROM root@localhost" } else { "DO 0" };
     execute_all(old, &[&grant, table, "INSERT INTO mysql.provider_heartbeat VALUES (1, 0)", revoke]).await
 }

@@ -136,7 +136,8 @@ impl Scenario<'_> {
         Ok(lag(&view).unwrap_or_default())
     }
 
-    /// Writes must fail even for drivers that start each transaction with `BEGIN READ WRITE`.
+    /// Checks that the cluster serves reads and rejects writes before the cutover. Writes must fail even for drivers that start
+    /// each transaction with `BEGIN READ WRITE`.
     async fn check_read_only(&self) -> Result<()> {
         if self.source_user != SUPERUSER {
             let app = self.cluster.app_account();

@@ -135,7 +135,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
             .count()
             >= wanted
     };
-    // Allows for one dump, and a clone for each other member.
+    // The timeout grows with the data: one member copies the source server, and each other member then needs a clone.
     let copy_timeout = HEALTH_TIMEOUT + Duration::from_secs(u64::from(options.rows) / 10_000);
     let view = cluster.wait_until("all members follow the old server", copy_timeout, |view| replicates(view, total)).await?;
     log(&format!("{total} members follow it; {}", lag_summary(&view)));
@@ -255,7 +255,8 @@ fn count_clones(cluster: &Cluster) -> Result<usize> {
     Ok(logs.map(|log| String::from_utf8_lossy(&log).matches("The copy is in place").count()).sum())
 }
 
-/// `--lost` must be refused while the source is reachable. A lost source that returns must be fenced.
+/// Kills the source and cuts over with `regentctl take-over --lost`. Checks that the command is refused while the source is
+/// reachable, and that the source is fenced when it returns.
 async fn lose_source(cluster: &Cluster, old: &mut OldServer<'_>, port: u16) -> Result<()> {
     let refused = regentctl(cluster, &["take-over", "--lost", "--yes"])?;
     ensure!(!refused.status.success(), "a reachable server was abandoned: {}", output_text(&refused));
@@ -441,7 +442,8 @@ pub(super) struct Writers {
 }
 
 impl Writers {
-    /// Writers use the members' routers from the start, and so reach whichever server is the primary.
+    /// Starts clients that insert rows continuously. After an error, a client tries the next port in `routers`. Through the
+    /// routers, the clients reach whichever server is the primary.
     pub(super) fn start(cluster: &Cluster, routers: &[u16]) -> Self {
         let (stop, ack_count, longest_outage_ms) = (Arc::<AtomicBool>::default(), Arc::default(), Arc::default());
         let start = |writer| {
@@ -521,7 +523,7 @@ async fn write_loop(
     ledger
 }
 
-/// Acknowledged rows must exist exactly once, and others at most once.
+/// Checks that acknowledged rows exist exactly once, and rows of unknown outcome at most once. Returns a summary for the log.
 pub(super) async fn check_rows(db: &Connector, ledger: &Ledger) -> Result<String> {
     ledger.check(&db.query(ROW_COUNTS_QUERY).await?, None)?;
     Ok(format!("{} acknowledged rows are there, each once", ledger.acknowledged.len()))

@@ -1,5 +1,6 @@
-//! Runs each fuzz target on mutated seeds for one second, and the target that `SEED` selects for sixty. `REGENT_FUZZ_SECONDS`
-//! sets the time for all targets. `SEED` (default 0) also determines the inputs, so a failure can be reproduced.
+//! Runs each fuzz target for one second on mutations of its sample inputs (seeds). If the environment variable `SEED` is set, it
+//! selects one target to run for sixty seconds. `REGENT_FUZZ_SECONDS` sets the time for all targets. `SEED` (default 0) also
+//! initializes the random number generator, so a failure can be reproduced.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 use std::sync::{Mutex, PoisonError};
@@ -88,7 +89,7 @@ fn no_fuzz_target_panics_on_mutated_input() {
         let started = Instant::now();
         let mut tried = 0;
         while started.elapsed() < Duration::from_secs(seconds) {
-            // Each batch has a seed of its own, or it would repeat the previous one.
+            // Seed the random number generator differently for each batch. Otherwise every batch would try the same inputs.
             let rng_seed = RngSeed::Fixed(seed.rotate_left(32) ^ tried);
             let mut runner = TestRunner::new(Config { cases: 64, rng_seed, failure_persistence: None, ..Config::default() });
             let result = runner.run(&inputs, |input| {

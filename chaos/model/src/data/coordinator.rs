@@ -105,8 +105,9 @@ impl DataModel {
         steps.push(Step { label: Label::new("it proposes to appoint {m} after epoch {n}", member, epoch), fault: false, next });
     }
 
-    /// Requires replies from more than `s - k` of the `s` sync set members, so that one of any `k` acknowledging replicas is
-    /// included.
+    /// Whether enough members of the sync set (the replicas that may acknowledge commits) have replied. With `s` members in the
+    /// set and `k` acknowledgements per commit, more than `s - k` must reply. Every acknowledged write is then on at least one
+    /// member that replied.
     fn enough_replies(&self, set: MemberSet, arrived: MemberSet) -> bool {
         let required = if self.safeguards.has(Safeguard::CommittedAcksCount) { 1 } else { 2 };
         let counted = (set & arrived).count_ones();
@@ -174,7 +175,7 @@ impl DataModel {
         steps.push(Step { label, fault: false, next });
     }
 
-    /// The replies are outdated, so the coordinator collects them again under a newer ballot.
+    /// Restarts the failover under a newer ballot after a rejected promotion, because the reported positions are outdated.
     fn retry_freeze(&self, next: &mut DataState) {
         let in_failover = next.coordinator.in_failover && self.try_advance_ballot(next);
         reset_failover_attempt(next);
@@ -233,7 +234,7 @@ impl DataModel {
         }
     }
 
-    /// Negative control for `RemovalKeepsSyncSet`: removing a member also shrinks the sync set.
+    /// Only if the safeguard `RemovalKeepsSyncSet` is disabled: removing a member also shrinks the sync set.
     fn remove_member(&self, state: &DataState, steps: &mut Steps) {
         if self.safeguards.has(Safeguard::RemovalKeepsSyncSet) || state.raft.sync_set.count_ones() < 2 {
             return;

@@ -60,7 +60,8 @@ fn only_sync_set_acknowledges(model: &DataModel, state: &DataState) -> bool {
     !is_serving || !raft.is_synchronous || !(0..model.bounds.database_count()).any(|member| acks_outside_set(&member))
 }
 
-/// Whether the current primary is writable, or the epoch or ballot bound is reached.
+/// Whether the current primary is writable, or the exploration's bounds on epochs and failover attempts allow no further
+/// failover.
 pub(super) fn is_recovered(model: &DataModel, state: &DataState) -> bool {
     let raft = &state.raft;
     let primary = &state.members[usize::from(raft.primary)];
@@ -91,7 +92,8 @@ impl DataModel {
             }
         }
         for slot in &mut state.proposals {
-            // Drop outdated proposals: the compare-and-swap would reject them, and the proposer would retry.
+            // Drop proposals for another epoch or an older sync set version. Raft would reject them, and the proposer would
+            // retry.
             *slot = slot.filter(|change| change.epoch == state.raft.epoch && change.sync_version >= state.raft.sync_version);
         }
         if state.proposals[0] > state.proposals[1] {

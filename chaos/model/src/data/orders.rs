@@ -53,7 +53,7 @@ impl DataModel {
         steps.push(Step { label: Label::new("{m} freezes for epoch {n} and answers", member, epoch), fault: false, next });
     }
 
-    /// Negative control for `StopThenReport`: a frozen member stops receiving only some time after its reply.
+    /// Only if the safeguard `StopThenReport` is disabled: a frozen member stops receiving only some time after its reply.
     fn stop_receiving_late(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
         let late = current.record.frozen_epoch > 0 && matches!(current.server, Server::Following { .. });
@@ -65,7 +65,8 @@ impl DataModel {
         steps.push(Step { label: Label::new("{m} stops to receive, after its answer", member, 0), fault: false, next });
     }
 
-    /// The member replicates from the primary in the order. It acknowledges only if it knows that it is in the sync set.
+    /// The member replicates from the primary that the order names. It acknowledges commits only if it knows that it is in the
+    /// sync set (the synchronous replicas).
     fn follow(&self, state: &DataState, member: usize, ballot: u8, orders: Orders, steps: &mut Steps) {
         let current = &state.members[member];
         let (epoch, primary) = (orders.epoch, orders.primary);
@@ -118,8 +119,8 @@ impl DataModel {
     }
 }
 
-/// Whether the current primary has written nothing in its epoch, because it never learned of the epoch or has not reached
-/// `min_position`, which a promotion requires. `min_position` then includes every acknowledged write.
+/// Whether the current primary cannot have written anything in its epoch. Either it never learned of the epoch, or a reboot left
+/// it behind `min_position`, which it must reach to be promoted. In both cases `min_position` includes every acknowledged write.
 fn is_epoch_unused(state: &DataState) -> bool {
     let (raft, primary) = (&state.raft, &state.members[usize::from(state.raft.primary)]);
     primary.record.newest_epoch < raft.epoch || (primary.lost_writes && raft.min_position & !primary.history != 0)

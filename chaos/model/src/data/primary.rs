@@ -34,7 +34,7 @@ impl DataModel {
         }
     }
 
-    /// The sync rule takes effect before the server becomes writable.
+    /// Makes a server that has the lease writable. The sync rule takes effect first.
     fn allow_writes(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let Server::LeaseGranted { epoch, commits_wait } = state.members[member].server else { return };
         let mut next = *state;
@@ -58,7 +58,8 @@ impl DataModel {
         steps.push(Step { label: Label::new("a client writes {n} on {m}", member, number + 1), fault: true, next });
     }
 
-    /// Proposes `Degraded` (asynchronous) mode for lack of replicas. Commits keep waiting until Raft has committed it.
+    /// Proposes `Degraded` (asynchronous) mode for lack of replicas. Client commits keep waiting until Raft has committed the
+    /// proposal.
     fn degrade(&self, state: &DataState, member: usize, epoch: u8, steps: &mut Steps) {
         let current = &state.members[member];
         if !state.raft.is_synchronous
@@ -177,8 +178,8 @@ impl DataModel {
     }
 
     /// Reads the minimum promotion position and proposes the sync set. The sync rule is in effect, so every later write waits for
-    /// a replica. Real MySQL also needs an acknowledged marker write. The model omits that write, because it would hide a wrong
-    /// minimum promotion position.
+    /// a replica. On real MySQL, the agent also makes a test write and waits for a replica to acknowledge it. The model omits
+    /// that write, because it would hide a wrong minimum promotion position.
     fn propose_sync(&self, state: &DataState, member: usize, epoch: u8, commits_wait: bool, steps: &mut Steps) {
         let current = &state.members[member];
         let (raft, history) = (&state.raft, current.history);
@@ -233,7 +234,7 @@ impl DataModel {
         }
     }
 
-    /// Marks all writes as on disk, as a primary's data are before any client or replica sees them.
+    /// Marks all of a primary's writes as on disk. A primary flushes each write before any client or replica sees it.
     fn flush(&self, member: &mut Member) {
         if self.bounds.memory_acks {
             member.flushed_writes = member.history;

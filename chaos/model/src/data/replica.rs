@@ -67,8 +67,8 @@ impl DataModel {
         steps.push(Step { label: Label::new("{m} is rewound to what {o} has", member, primary as u8), fault: false, next });
     }
 
-    /// A reclone first discards all data, so it is forbidden while the member is frozen (has reported its position for a
-    /// failover) or may be in the sync set.
+    /// Discards all of the member's data, which is the first step of a reclone. That is forbidden while the member is frozen (has
+    /// reported its position for a failover) or may be in the sync set (the synchronous replicas).
     fn reclone(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
         let may_discard = !current.sync_view.in_set || !self.safeguards.has(Safeguard::SyncReplicaKeepsData);
@@ -88,7 +88,7 @@ impl DataModel {
         steps.push(Step { label: Label::new("{m} discards its data for a copy", member, 0), fault: true, next });
     }
 
-    /// Every server starts read-only and detached from replication.
+    /// Starts a stopped server. Every server starts read-only and detached from replication.
     fn start_server(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
         if current.server != Server::Down {
@@ -101,7 +101,7 @@ impl DataModel {
         steps.push(Step { label: Label::new("the server of {m} starts", member, 0), fault: false, next });
     }
 
-    /// Received writes survive the crash. A primary never writes in its epoch again.
+    /// Crashes the server. The writes that it has received survive. A primary never writes in its epoch again.
     fn crash_server(&self, state: &DataState, member: usize, steps: &mut Steps) {
         if state.crashes >= self.bounds.crashes || state.members[member].server == Server::Down {
             return;
@@ -116,7 +116,8 @@ impl DataModel {
         steps.push(Step { label: Label::new("the server of {m} crashes", member, 0), fault: true, next });
     }
 
-    /// Any suffix of the unsynced writes is lost. The agent knows that writes may be missing.
+    /// Cuts the machine's power. The server loses any number of its newest writes that are not on disk yet. After the reboot, the
+    /// agent knows that writes may be missing.
     fn lose_power(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
         if !self.bounds.memory_acks || state.crashes >= self.bounds.crashes || current.flushed_writes == current.history {

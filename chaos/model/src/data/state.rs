@@ -18,7 +18,7 @@ pub struct DataState {
     /// The failover coordinator, which is the newest Raft leader.
     pub coordinator: Coordinator,
     pub members: [Member; MEMBERS_MAX],
-    /// All orders that coordinators have sent to members, indexed by ballot.
+    /// All orders that coordinators have sent to members, indexed by ballot (see [`Coordinator::ballot`]).
     pub orders: [Orders; BALLOTS_MAX],
     /// Sync set proposals in flight. There are two slots, because a proposal can outlive a crash of the primary's agent.
     pub proposals: [Option<SetSync>; 2],
@@ -67,11 +67,11 @@ pub struct Coordinator {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Promotion {
     pub member: u8,
-    /// The epoch that the compare-and-swap expects.
+    /// Raft rejects the proposal unless this is still the current epoch.
     pub epoch: u8,
-    /// The sync version that the compare-and-swap expects.
+    /// Raft rejects the proposal unless this is still the current [`RaftState::sync_version`].
     pub sync_version: u8,
-    /// The candidate's history.
+    /// The candidate's history, which becomes the new [`RaftState::min_position`].
     pub min_position: History,
     /// The sync set members whose reported histories were used to select the candidate.
     pub counted_members: MemberSet,
@@ -82,7 +82,7 @@ pub struct Promotion {
 pub struct SetSync {
     pub proposer: u8,
     pub epoch: u8,
-    /// The sync version that the compare-and-swap expects.
+    /// Raft rejects the proposal unless this is still the current [`RaftState::sync_version`].
     pub sync_version: u8,
     pub sync_set: MemberSet,
     /// Whether commits are to wait for replicas. `false` proposes `Degraded` mode.
@@ -129,7 +129,7 @@ pub struct Member {
     pub sync_step: SyncStep,
     /// On a primary, the replicas that are locked out of its server.
     pub excluded_replicas: MemberSet,
-    /// The upstream that the server reconnects to at startup. Only set when `ServersStartDetached` is disabled.
+    /// The upstream that the server reconnects to at startup. Only set if the safeguard `ServersStartDetached` is disabled.
     pub last_upstream: Option<u8>,
 }
 
@@ -185,7 +185,8 @@ pub enum SyncStep {
     ReleaseCommits,
     /// The agent has restarted, and must commit a proposal of its own before anything else.
     AgentRestarted,
-    /// The minimum promotion position was read before commits waited for replicas (`MinPositionAfterSyncWait` is disabled).
+    /// The minimum promotion position, read too early: before commits waited for replicas. Occurs only if the safeguard
+    /// `MinPositionAfterSyncWait` is disabled.
     EarlyPosition(History),
 }
 

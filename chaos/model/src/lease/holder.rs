@@ -52,7 +52,7 @@ impl LeaseModel {
         steps.push(Step { label: Label::new("{m} asks for the lease of epoch {n}", member, epoch), fault: false, next });
     }
 
-    /// The lease counts from the time at which the matching request was sent.
+    /// Delivers a lease grant to the member. The lease counts from the time at which the matching request was sent.
     fn receive_grant(&self, state: &LeaseState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
         for (slot, request) in current.requests.iter().enumerate() {

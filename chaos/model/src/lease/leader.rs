@@ -159,7 +159,8 @@ fn commit_promotion(state: &LeaseState, steps: &mut Steps) {
     let mut next = *state;
     let (epoch, lease) = (state.raft.epoch + 1, state.raft.lease_ticks);
     next.raft = RaftState { epoch, primary: member, lease_ticks: lease, max_lease_ticks: lease, ..state.raft };
-    // The leader checks the state again before it replies, so its rounds for the old epoch grant nothing.
+    // Discard the current leader's confirmations of requests for the old epoch. The leader checks the epoch again before it
+    // replies, so it would not grant them.
     for request in next.members.iter_mut().flat_map(|member| &mut member.requests).flatten() {
         if request.stage == Stage::Confirmed(state.leader.current) {
             request.stage = Stage::Sent;

@@ -1,4 +1,5 @@
-//! Adds members to a cluster with one voter. A sole voter is exempt from fencing, which must end before others vote.
+//! Adds members to a cluster with one voter. A sole voter is not fenced when its lease expires. That exemption must end before
+//! other members vote.
 
 use super::state::LeaseState;
 use super::{LeaseModel, Steps};

@@ -50,9 +50,11 @@ pub struct Leader {
     pub primary_vacated: bool,
     /// The member whose promotion is proposed but not yet committed.
     pub pending_promotion: Option<u8>,
-    /// For each agent, whether a majority confirmed it before any lease request (`RoundAfterRequest` is disabled).
+    /// For each agent, whether a majority confirmed its leadership before the lease request arrived. Only set if the safeguard
+    /// `RoundAfterRequest` is disabled.
     pub early_round: [bool; 2],
-    /// Ticks left of a new leader's lease wait that began before the votes were counted (`LeaseWaitFromElection` is disabled).
+    /// Ticks left of a candidate's wait for old leases to expire, which it began before the votes were counted. Only set if the
+    /// safeguard `LeaseWaitFromElection` is disabled.
     pub early_wait: Option<u8>,
 }
 

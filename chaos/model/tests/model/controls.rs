@@ -39,7 +39,7 @@ controls! {
     freeze_lost_in_agent_restart_loses_a_write: FreezeIsDurable => LOST_WRITE;
     automatic_reconnect_while_frozen_loses_a_write: ServersStartDetached => LOST_WRITE;
     order_from_an_earlier_failover_attempt_loses_a_write: OrdersCarryBallots => LOST_WRITE;
-    unfreeze_before_own_term_entry_loses_a_write: OwnTermEntryFirst => LOST_WRITE;
+    new_leader_unfreezing_before_its_first_commit_loses_a_write: OwnTermEntryFirst => LOST_WRITE;
     cancelling_failover_with_pending_promotion_loses_a_write: AwaitPendingPromotion => LOST_WRITE;
     forgotten_newest_epoch_allows_ack_outside_sync_set: NewestEpochIsDurable => ACK_OUTSIDE_SET;
     position_reported_before_receiver_stops_loses_a_write: StopThenReport => LOST_WRITE;

@@ -10,7 +10,7 @@ pub struct EpochsGrow {
 }
 
 impl EpochsGrow {
-    /// A recovery from quorum loss continues from `epoch`.
+    /// Sets the newest committed epoch without a check, because a recovery from quorum loss skips epochs on purpose.
     pub fn reset_to(&mut self, epoch: Epoch) {
         self.committed_epoch = epoch;
     }

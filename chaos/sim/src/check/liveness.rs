@@ -7,7 +7,8 @@ use regent_core::{EngineKind, MemberId};
 
 use crate::world::World;
 
-/// Returns `None` if a primary serves, all replicas follow it and the sync set (the synchronous replicas) is complete.
+/// Describes why the cluster is unhealthy. Returns `None` if a primary serves, all replicas follow it and the sync set (the
+/// synchronous replicas) is complete.
 #[must_use]
 pub fn unhealthy_reason(world: &World) -> Option<String> {
     let state = world.raft.newest_state();

@@ -19,8 +19,8 @@ pub fn check(writers: &[Writer]) -> Result<(), String> {
     }
 }
 
-/// A server may become writable or acknowledge only while its supervisor holds a lease deadline for that epoch, unexpired on both
-/// `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC_RAW`.
+/// Fails unless the supervisor holds a lease deadline (`armed`) for `epoch` that is unexpired on both `CLOCK_BOOTTIME` and
+/// `CLOCK_MONOTONIC_RAW`. Called when a server becomes writable or acknowledges a write.
 pub fn check_lease(member: MemberId, epoch: Epoch, armed: Option<(Epoch, Deadline)>, now: Clocks) -> Result<(), String> {
     match armed {
         Some((armed_for, deadline)) if armed_for == epoch && !deadline.over_for_holder(now) => Ok(()),

@@ -77,7 +77,8 @@ impl Sites {
         std::mem::swap(&mut self.active, &mut self.standby);
     }
 
-    /// Returns the expected verdict, and when the agent of the promoted site started.
+    /// Promotes the standby by force, and then lets the lost site return. Returns the expected verdict, and when the agent of the
+    /// promoted site started.
     fn lose_and_return(&mut self) -> (Verdict, u64) {
         let started_ms = self.standby.clock_ms;
         self.advance_clocks(MIN_GAP_MS, HOUR_MS);

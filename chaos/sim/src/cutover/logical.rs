@@ -1,4 +1,5 @@
-//! A cutover from logical replication. Any statement may time out and still take effect later, and the cluster may fail over.
+//! Simulates the cutover of a migration that uses logical replication. Any statement may time out and still take effect later,
+//! and the cluster may fail over.
 
 use regent_core::logical::{MigrationRecord, PrimaryStamp, Stage, cutover};
 use regent_core::state::PromotionReason;
@@ -137,8 +138,8 @@ impl Migration {
         if self.record != self.attempt.0 && self.control != Some(Control::StageSetUnconditionally) {
             return false;
         }
-        // An update that times out commits later. So does one that follows a late commit that has just made the cluster writable:
-        // it would otherwise overwrite that stage before `run` checks the invariants.
+        // Delay the commit if the update times out. Also delay it if an earlier delayed commit has just made the cluster
+        // writable. Otherwise this update would overwrite that stage before `run` checks the invariants.
         if !Stage::READ_ONLY.contains(&self.record.stage) || times_out {
             self.late_commit = Some(new.clone());
         } else {

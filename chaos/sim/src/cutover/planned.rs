@@ -92,7 +92,8 @@ impl Sites {
         if let Some(request) = &site.state.switchover {
             site.hand_over(request.heir.clone());
         } else if let Some(Phase::Vacated { .. }) = site.state.phase_of(site.state.epoch) {
-            // A cutover that takes too long is rolled back.
+            // Sometimes select the other site (`MemberId::SOURCE`) as primary again. This simulates the rollback of a cutover
+            // that takes too long.
             let member = if self.random.chance(20) { MemberId::SOURCE } else { MEMBER };
             let rows = if self.control == Some(Control::CatchUpSkipped) { self.acknowledged_rows } else { site.rows };
             self.promotions += u64::from(site.promote(member, PromotionReason::Switchover, rows) && member == MEMBER);

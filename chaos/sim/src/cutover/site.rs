@@ -43,7 +43,7 @@ impl Site {
         !self.state.is_standby() && self.state.phase_of(self.state.epoch) == Some(&Phase::Serving)
     }
 
-    /// The coordinator proposes `member`, which claims to have `rows`. Returns `false` if the state machine rejects that.
+    /// Promotes `member`, which claims to have `rows` writes. Returns `false` if the state machine rejects that.
     pub(super) fn promote(&mut self, member: MemberId, reason: PromotionReason, rows: u64) -> bool {
         let (origin, system_id, answered, why, phases_ms) = Default::default();
         let promotion = PromotionDecision {

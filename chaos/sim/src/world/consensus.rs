@@ -251,7 +251,8 @@ impl World {
         }
     }
 
-    /// Removes the safety conditions from a command, for negative controls.
+    /// Makes a command pass the sync set version check, or clears its minimum promotion position, if this run disables that
+    /// safeguard.
     fn strip_safeguards(&self, command: &mut Command) {
         let newest = self.raft.newest_state().sync.version;
         let empty = Position::empty(self.options.engine);
@@ -283,7 +284,7 @@ impl World {
                 let verdict = self.checks.epochs.on_commit(epoch);
                 self.checks.record("epochs_grow", verdict);
                 self.check_data_swap(before.life, node_of(promotion.member));
-                if !self.defers_data_check() {
+                if !self.defers_lost_write_check() {
                     self.check_acked_writes(node_of(promotion.member), epoch);
                 }
                 let former = before.primary.as_ref();
@@ -319,7 +320,7 @@ impl World {
 
     /// Whether the check for lost writes waits until the new primary is writable, instead of running when it is selected. That is
     /// needed with in-memory acks or restores, because a reboot or a restore may change the server's data in between.
-    pub(super) fn defers_data_check(&self) -> bool {
+    pub(super) fn defers_lost_write_check(&self) -> bool {
         self.options.memory_acks || self.raft.newest_state().lives > 0
     }
 

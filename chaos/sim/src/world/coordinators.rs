@@ -22,7 +22,7 @@ impl World {
             Output::Send { to, order } => self.send_order(node, incarnation, term, node_of(to), order),
             Output::Propose { id, proposal } => {
                 self.log(node, "propose", || proposal.to_string());
-                // Fail some proposals, as a leader does that briefly loses its majority but stays the leader.
+                // Fail some proposals. This simulates a leader that briefly loses its majority but stays the leader.
                 if !self.faults_off && self.random.chance(3) {
                     self.schedule(1, move |world| {
                         world.step_coordinator(node, incarnation, term, Input::Proposed { id, applied: None })

@@ -50,7 +50,8 @@ impl World {
         let (newest_epoch, primary) =
             (newest.epoch, newest.primary.as_ref().map_or(node, |primary| super::node_of(primary.member)));
         let server = &self.nodes[primary].server;
-        // With in-memory acks, the new primary may still decline its promotion, so check for loss only once it is writable.
+        // If replicas acknowledge from memory, the selected primary may lose writes in a reboot and then decline its promotion.
+        // So check it for lost writes only once it has been writable.
         let has_served = server.process.as_ref().is_some_and(|process| process.epoch == newest_epoch);
         let newest_epoch = if self.options.memory_acks && !has_served { epoch } else { newest_epoch };
         let writes = &server.data.write_ids;
@@ -92,7 +93,7 @@ impl World {
         let epoch_order = self.checks.epochs.on_writable(member, epoch);
         let vacated = self.checks.vacated_epochs.on_write(member, epoch);
         let freeze_kept = self.checks.freezes.on_writable(member, epoch);
-        if self.defers_data_check() {
+        if self.defers_lost_write_check() {
             self.check_acked_writes(node, epoch);
         }
         self.checks.record("fenced_before_promote", fenced_before_promote::check(member, epoch, &writers));
@@ -166,7 +167,8 @@ impl World {
             None => process.receiver.is_some(),
         });
         // Sometimes make the next start block in recovery. Only PostgreSQL does that, and its replicas acknowledge from disk, so
-        // skip it with in-memory acks. Skip it for quorum loss too (a known limit): the survivor would need a primary to start.
+        // runs in which replicas acknowledge from memory are excluded. Runs with a quorum loss are excluded too (a known limit):
+        // the only surviving member would need a primary in order to start.
         if may_need_recovery
             && self.random.chance(10)
             && !self.options.memory_acks

@@ -16,7 +16,7 @@ use crate::node::ReplyTo;
 const PROPOSE_TIMEOUT: u64 = 2000 * MS;
 /// The timeout for probing an unreachable primary.
 const PROBE_TIMEOUT: u64 = 800 * MS;
-/// Attempts to notify the leader of a server exit.
+/// How many times a member tries to tell the leader that its server has exited, is presumed dead or has stepped down.
 const NOTICE_ATTEMPTS: u32 = 10;
 
 impl World {

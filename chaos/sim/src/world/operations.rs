@@ -243,7 +243,7 @@ impl World {
             let compatible =
                 known_position.contains(local) || (reachable && self.nodes[upstream].server.data.position.contains(local));
             if !compatible {
-                // The agent does the comparison, so retries end when it dies.
+                // Retry only while the agent is alive, because the agent, not the server, compares the positions.
                 let agent_alive = self.nodes[node].agent.as_ref().is_some_and(|agent| agent.incarnation == running.incarnation);
                 if self.now < running.deadline && agent_alive {
                     let retry =
@@ -344,6 +344,7 @@ impl World {
         });
     }
 
+    /// Starts an operation that changes or verifies the server's synchronous replication.
     pub(super) fn run_sync_op(&mut self, node: usize, incarnation: u64, id: u64, op: SyncOp) {
         self.log(node, "sync", || format!("{op:?}"));
         let pid = self.nodes[node].server.process.as_ref().map_or(0, |process| process.pid);

@@ -47,7 +47,7 @@ impl World {
         let interval = agent.member.poll_interval(self.nodes[node].clock.read(self.now));
         let max_period = Micros::try_from(interval.as_micros()).unwrap_or(Micros::MAX);
         self.probe_status(node, incarnation);
-        self.probe_serving(node, incarnation);
+        self.probe_serving_primary(node, incarnation);
         let period = self.random.in_range(max_period - 50 * MS, max_period);
         self.schedule(period, move |world| world.probe_loop(node, incarnation));
     }
@@ -75,7 +75,7 @@ impl World {
     }
 
     /// The additional probes of a primary: connect, write, and list the attached replicas.
-    fn probe_serving(&mut self, node: usize, incarnation: u64) {
+    fn probe_serving_primary(&mut self, node: usize, incarnation: u64) {
         let Some(agent) = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == incarnation) else { return };
         if !agent.member.is_serving() {
             return;

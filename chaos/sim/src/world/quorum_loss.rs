@@ -22,8 +22,9 @@ impl World {
             }
             let others: Vec<usize> = (0..world.nodes.len()).filter(|other| *other != node).collect();
             let reachable = |other: &&usize| world.nodes[**other].agent.is_some() && world.network.is_connected(node, **other);
-            // The operator requests recovery too early, and stops reachable members only if it is refused. Unreachable members
-            // are always stopped, as the procedure requires.
+            // Simulate an operator who requests the recovery while other members still run. The operator stops the servers of
+            // reachable members only if Regent refuses the request. Unreachable members are always stopped, as the recovery
+            // procedure requires.
             let reachable: Vec<usize> = others.iter().filter(reachable).copied().collect();
             let is_refused = quorum_loss::check_unreachable(reachable.iter().copied().map(id_of)).is_err()
                 && !world.has_control(Control::ReachableMembersIgnored);
@@ -43,7 +44,7 @@ impl World {
         }
         self.crash_agent(node);
         self.survivor = Some(node);
-        // The survivor's Raft log ends at its last applied entry, but not before the first promotion.
+        // Truncate the Raft log after the survivor's last applied entry, but always keep the first promotion.
         let first = self.raft.states.iter().position(|state| state.primary.is_some()).unwrap_or(0);
         self.raft.states.truncate(self.nodes[node].applied_index.max(first) + 1);
         self.raft.pending.clear();

@@ -29,7 +29,7 @@ pub(super) struct RestoreState {
     /// The number of operator requests that have not led to a swap yet.
     unfulfilled_requests: u64,
     backup: Option<Data>,
-    /// Replaced data directories by incarnation, each with its server's GTID origin.
+    /// Replaced data directories by incarnation, each with the identity that its server used in GTIDs.
     retained_data: BTreeMap<u64, (Data, u32)>,
     /// The writes that each incarnation must hold when it serves.
     expected_writes: BTreeMap<u64, BTreeSet<WriteId>>,
@@ -142,7 +142,8 @@ impl World {
         }
     }
 
-    /// The restored backup, or the upgraded copy of the stopped data. Sometimes the preparation has failed.
+    /// The restored backup, or the upgraded copy of the stopped data. Sometimes returns `None`, to simulate a failed restore or
+    /// upgrade.
     fn prepared_data(&mut self, node: usize, incarnation: u64) -> Option<(Data, u32)> {
         let mut data = self.restores.backup.take().filter(|_| self.random.chance(90))?;
         let server = &self.nodes[node].server;
@@ -156,8 +157,8 @@ impl World {
         Some((Data { incarnation, upstream: None, needs_recovery: false, synced_len: data.history.len(), ..data }, origin))
     }
 
-    /// Checks a promotion that may have changed the data incarnation. An upgrade must keep every acknowledged write, and a
-    /// rollback must recover those of the replaced data.
+    /// Checks a promotion that may have changed the data incarnation. An upgrade must keep every acknowledged write, and the
+    /// replaced data directory must still have all its acknowledged writes, so that a rollback can recover them.
     pub(super) fn check_data_swap(&mut self, previous_incarnation: u64, node: usize) {
         let (current, epoch) = (self.raft.newest_state().life, self.raft.newest_state().epoch);
         if current == previous_incarnation {

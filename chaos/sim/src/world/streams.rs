@@ -32,7 +32,7 @@ impl World {
         self.schedule(90 * MS + jitter, move |world| world.server_tick(node));
     }
 
-    /// Applying received writes also syncs them to disk.
+    /// Sometimes marks all received writes as on disk. This simulates the replica applying them, which also syncs them.
     fn apply_received(&mut self, node: usize) {
         let data = &self.nodes[node].server.data;
         let (synced, received) = (data.synced_len, data.history.len());

@@ -8,7 +8,8 @@ use super::World;
 use crate::clock::{MS, Micros};
 use crate::control::Control;
 
-/// The time until a suspended server is killed. Random faults last a few seconds, and would never reach the real limit.
+/// The time until a suspended server is killed. It replaces the real [`SUSPENSION_LIMIT`], which random faults of a few seconds
+/// would never reach.
 const SHORT_SUSPENSION_LIMIT: Micros = 2500 * MS;
 
 impl World {

@@ -39,7 +39,7 @@ controls! {
     a_grant_without_a_majority_makes_two_writers: QuorumSkipped => "fenced_before_promote" | "one_writer";
     disabled_dead_mans_switch_is_detected: SwitchDoesNotFire => "one_writer";
     a_kill_that_releases_commits_loses_writes: KillReleases => "no_acked_loss" | "one_writer";
-    missing_min_position_loses_a_write: FloorDropped => "no_acked_loss";
+    missing_minimum_promotion_position_loses_a_write: FloorDropped => "no_acked_loss";
     releasing_commits_before_degraded_is_committed_loses_a_write: ReleaseBeforeCommit => "no_acked_loss";
     accepting_writes_before_sync_wait_loses_a_write: OpensBeforeTheWait => "no_acked_loss";
     unverified_sync_wait_loses_a_write: ProofSkipped => "no_acked_loss";

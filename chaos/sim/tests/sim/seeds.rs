@@ -22,12 +22,14 @@ fn fixed_seeds_keep_invariants_and_cover_all_required_events() {
 /// These seeds exposed two gaps in the simulation: a server exit must end all waits for that server, and a MySQL clone needs its
 /// own UUID. In the last seed, a crashed agent's delayed operation stops the replication that the restarted agent has set up.
 #[test]
-fn seeds_that_once_left_a_member_stuck_recover() {
+fn cluster_recovers_with_seeds_that_once_left_a_member_stuck() {
     for seed in [812_000_282, 812_004_210, 900_011_110, 1_165_121] {
         assert_eq!(run(Options::from_seed(seed)).violation, None, "seed {seed}: regent-sim --seed {seed} --trace");
     }
 }
 
+/// A hung server ran a crashed agent's command late, and so acknowledged commits from outside the sync set (the synchronous
+/// replicas). The restarted agent once failed to notice that, so the primary locked the replica out and readmitted it forever.
 #[test]
 fn replica_set_to_acknowledge_by_crashed_agent_rejoins_sync_set() {
     assert_eq!(run(Options::from_seed(1_398_144_988)).violation, None, "regent-sim --seed 1398144988 --trace");
@@ -38,7 +40,8 @@ fn a_primary_whose_agent_died_in_a_demotion_does_not_stay_read_only() {
     assert_eq!(run(Options::from_seed(1_000_631)).violation, None, "regent-sim --seed 1000631 --trace");
 }
 
-/// MariaDB: the replica's agent was down when the primary was promoted again, and its server kept receiving.
+/// A MariaDB replica's server kept receiving and acknowledging rows while its agent was down and the same primary was promoted
+/// again. A later failover once mistook those rows for leftovers of an old epoch, and promoted a member that lacked them.
 #[test]
 fn acknowledged_rows_on_replica_are_not_discarded_as_stale() {
     assert_eq!(run(Options::from_seed(10_423_565)).violation, None, "regent-sim --seed 10423565 --trace");

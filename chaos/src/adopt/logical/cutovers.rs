@@ -69,7 +69,8 @@ impl Scenario<'_> {
         anyhow::bail!("no cutover succeeded, though the last ones had seconds before the primary was killed")
     }
 
-    /// `--lost` must be refused while the source is reachable. A lost source that returns must be fenced.
+    /// Kills the source and cuts over with `regentctl take-over --lost`. Checks that the command is refused while the source is
+    /// reachable, and that the source is fenced when it returns.
     pub(super) async fn lose_source(&mut self, writers: &Writers) -> Result<()> {
         let args = ["take-over", "--lost", "--yes"];
         ensure!(!regentctl(self.cluster, &args)?.status.success(), "a reachable server was abandoned");

@@ -7,7 +7,8 @@ use super::super::postgres::{PASSWORD, SUPERUSER};
 use super::super::snapshot::Connector;
 use super::Scenario;
 
-/// Owns everything but is not a superuser, like the admin account of a managed database.
+/// The role with which the cluster logs in to a managed source. Like a managed database's admin account, it is a member of the
+/// roles that own the data, but is not a superuser.
 pub(super) const MIGRATION_USER: &str = "mover";
 /// A database name that needs quoting everywhere.
 const QUOTED_DB: &str = r#"it's "odd"=\x"#;
@@ -144,7 +145,7 @@ impl Scenario<'_> {
         super::wait_for("the old server again", async || self.source.start().await.map(|()| true)).await
     }
 
-    /// Makes changes just before the cutover that logical replication does not carry.
+    /// Changes roles and advances a sequence on the source just before the cutover. Logical replication copies neither change.
     pub(super) async fn change_roles(&self) -> Result<()> {
         let sql = "CREATE ROLE late LOGIN PASSWORD 'late'; REVOKE guests FROM \"Sales, EU\"; ALTER ROLE \"Sales, EU\" PASSWORD 'Secret-2'; \
              SELECT nextval('orders_id_seq')";
