@@ -10,7 +10,8 @@ use cmd::args::{Args, Command};
 use cmd::{check, databases, gateway, logs, rest, run, token};
 use regent_controller::database;
 
-/// `chaos/kube/image.sh` sets `REGENT_COMMIT`. A build script would instead recompile this package's library at every commit.
+/// The package version and Git commit. `chaos/kube/image.sh` passes the commit in `REGENT_COMMIT`. No build script is used for
+/// this, because it would recompile this package's library at every commit.
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} ({:.8})", env!("CARGO_PKG_VERSION"), option_env!("REGENT_COMMIT").unwrap_or("unknown")));
 

@@ -19,8 +19,8 @@ pub struct Metrics {
     pub reconcile_errors: IntCounterVec,
     /// The primary's EndpointSlices that were emptied because their endpoint was stale, by `reason`.
     pub janitor: IntCounterVec,
-    /// By `policy`: 1 if the admission policy that rejects a former primary's updates of the primary Service or its
-    /// EndpointSlices (older epochs) is enforced, else 0.
+    /// By `policy`: 1 if that admission policy is enforced, else 0. The policies reject updates of the primary Service or its
+    /// EndpointSlices that carry an older epoch, and so come from a former primary.
     pub policies: IntGaugeVec,
     /// Seconds since all StatefulSets were last reconciled. 0 on replicas that were never the leader.
     pub sweep_age: Gauge,

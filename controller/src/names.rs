@@ -18,7 +18,8 @@ pub const WITNESS: &str = "regent.dev/witness";
 pub(crate) const WITNESS_SUFFIX: &str = "-witness";
 /// Annotation of a pod: a hash of its ServiceAccount's annotations.
 pub(crate) const SERVICE_ACCOUNT_HASH: &str = "regent.dev/service-account-hash";
-/// Advisory label: primary, replica, witness or unknown.
+/// Pod label with the member's role: primary, replica, witness or unknown. The replicas' Service selects on it. The primary
+/// Service does so only in `podLabel` mode.
 pub const ROLE: &str = "regent.dev/role";
 /// Annotation of a pod: what to do with an existing database on its volume.
 pub const EXISTING_DATA: &str = "regent.dev/existing-data";
@@ -34,7 +35,7 @@ pub const HOLDER: &str = "regent.dev/holder";
 pub const LAST_EPOCH: &str = "regent.dev/last-epoch";
 /// Annotation of the primary Service: the pod that wrote the EndpointSlice in the epoch [`LAST_EPOCH`].
 pub const LAST_HOLDER: &str = "regent.dev/last-holder";
-/// The key in the bootstrap ConfigMap that identifies the bootstrap member.
+/// The key in the cluster's ConfigMap under which a member writes a nonce to become the bootstrap member.
 pub const BOOTSTRAP_KEY: &str = "founded";
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The [`MANAGED_BY`] value that is reserved for Regent.
@@ -49,9 +50,9 @@ pub const APPLICATION: &str = "app";
 pub const PEER_PORT: u16 = 7001;
 /// Port of the agent's API.
 pub const API_PORT: u16 = 8008;
-/// Router to the primary.
+/// The router's port for connections to the primary.
 pub const ROUTER_PORT: u16 = 6001;
-/// Router to replicas.
+/// The router's port for connections to replicas.
 pub const READ_ROUTER_PORT: u16 = 6002;
 /// MySQL and MariaDB: the admin port, which is reserved for the agent.
 pub const ADMIN_PORT: u16 = 33062;

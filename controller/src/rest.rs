@@ -93,8 +93,8 @@ impl Rest {
             Route::CreateBackup(id) => caller.create_backup(&id, &body).await,
             Route::Restore(id) => restore::restore(&caller.upstream, &id, body).await,
             Route::Switchover(id) => caller.switchover(&id, &body).await,
-            Route::RestoreInPlace(id) => caller.submit_target(&id, &body, RESTORE, "restore").await,
-            Route::Upgrade(id) => caller.submit_target(&id, &body, UPGRADE, "upgrade").await,
+            Route::RestoreInPlace(id) => caller.request_restore_or_upgrade(&id, &body, RESTORE, "restore").await,
+            Route::Upgrade(id) => caller.request_restore_or_upgrade(&id, &body, UPGRADE, "upgrade").await,
             Route::RotatePasswords(id) => caller.rotate_passwords(&id, &body).await,
             Route::Events => {
                 let eviction = self.streams.admit(&caller.upstream.user_name().await?).ok_or_else(|| {
@@ -174,7 +174,7 @@ fn with_location(mut reply: Reply, id: &NamespacedName, suffix: &str) -> Reply {
     reply
 }
 
-/// Whether `found` has all values of `wanted`. It may also have defaults.
+/// Whether `found` has all values of `wanted`. `found` may have more fields, such as defaults that the API server added.
 fn is_subset(wanted: &Value, found: &Value) -> bool {
     match (wanted, found) {
         (Value::Object(wanted), Value::Object(found)) => {
@@ -281,8 +281,9 @@ impl Caller {
         self.submit_annotation(id, ROTATION_REQUEST, keep, "passwords").await
     }
 
-    /// Requests the point in time or version in `to`. The controller validates it, and reports the result in the status.
-    async fn submit_target(
+    /// Requests an in-place restore or an upgrade by `annotation`. The body's `to` holds the recovery target or the version. The
+    /// controller validates it, and reports the result in the status `field`.
+    async fn request_restore_or_upgrade(
         &self,
         id: &NamespacedName,
         body: &Map<String, Value>,

@@ -30,8 +30,9 @@ pub(crate) fn parse(all: &BTreeMap<String, String>) -> Result<Option<String>, Re
     }
 }
 
-/// Refuses a needless older image: MySQL and MariaDB read older data directly, as does PostgreSQL of the same major version. With
-/// such an image, an update of the `current` database image would have no effect.
+/// Refuses an older image that is not needed. MySQL and MariaDB read older data directly. So does PostgreSQL within one major
+/// version: there the older binaries would keep serving the data, and an update of the database image (`current`) would have no
+/// effect.
 pub(crate) fn check(image: Option<&String>, engine: EngineKind, current: &str) -> Result<(), Refusal> {
     match image {
         Some(image) if engine != EngineKind::Postgres => {
@@ -47,8 +48,8 @@ pub(crate) fn check(image: Option<&String>, engine: EngineKind, current: &str) -
     }
 }
 
-/// The image's base name and the major version in its tag (`17.6-bookworm`, `0.8.0-pg17`). Different images' tags are not
-/// comparable.
+/// Returns the image's base name and the major version in its tag (`17.6-bookworm`, `0.8.0-pg17`). The name is included because
+/// the tags of differently named images cannot be compared.
 fn major_version(image: &str) -> Option<(&str, u32)> {
     let Reference { repository, tag } = Reference::parse(image);
     let number = tag.rsplit_once("pg").map_or(tag, |(_, number)| number);

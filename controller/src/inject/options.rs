@@ -10,15 +10,15 @@ pub struct Options {
     pub image: String,
     /// `Always`, `IfNotPresent` or `Never`.
     pub pull_policy: String,
-    /// Resources of the containers that are added. Fixed limits, so that a pod under a quota is admitted.
+    /// Resources of the injected containers. The default includes limits, so that the pod is admitted under a ResourceQuota.
     pub resources: Value,
-    /// The default port in the primary's EndpointSlice.
+    /// Whether the primary's EndpointSlice points at the database port or the router port, unless a pod annotation chooses.
     pub slice_port: SlicePort,
     /// The minimum termination grace period: enough for a switchover and a shutdown, with a margin.
     pub grace_seconds: i64,
     /// kube-proxy's `minSyncPeriod`. `None` means the Kubernetes default.
     pub proxies_sync_seconds: Option<u16>,
-    /// Whether Kubernetes gives each pod a user (OpenShift), so that a pod template may have none.
+    /// Whether the platform assigns each pod a UID, as OpenShift does. A pod template may then omit `runAsUser`.
     pub assigns_users: bool,
     /// Version of the controller.
     pub version: String,

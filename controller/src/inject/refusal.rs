@@ -118,7 +118,7 @@ pub enum Refusal {
     Root { container: String },
     #[error("container '{container}' uses port {port}, which the agent needs: move it to another port")]
     PortTaken { container: String, port: i32 },
-    /// A witness pod lacks the given requirement.
+    /// A witness pod does not meet a requirement. The string names that requirement.
     #[error("the StatefulSet of a witness needs {0} (docs/kubernetes/witness.md)")]
     Witness(&'static str),
     #[error(

@@ -2,7 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-/// An agent's minimum in a `Guaranteed` pod, in millionths of a core or byte, so that it renews its lease in time under load.
+/// The minimum CPU and memory of an agent in a `Guaranteed` pod, in millionths of a core or byte. The agent needs them to renew
+/// its lease in time under load.
 const MIN_CPU: i128 = 250_000;
 const MIN_MEMORY: i128 = 1_000_000 << 27;
 
@@ -25,8 +26,9 @@ const UNITS: [(&str, i128); 15] = [
     ("Ei", 1_000_000 << 60),
 ];
 
-/// Adjusts `wanted` so that a `Guaranteed` pod keeps its class, and thus its eviction order and dedicated CPUs: requests must
-/// equal limits. `full_cpu`: the container may need its whole CPU limit, as an agent that routes clients does.
+/// Returns the resources for an injected container. In a `Guaranteed` pod, the requests and limits of `wanted` are made equal, so
+/// that the pod keeps its QoS class, and thus its eviction order and dedicated CPUs. Set `full_cpu` if the container may need its
+/// whole CPU limit, as an agent that routes clients does.
 pub(crate) fn fit_qos_class(spec: &Value, wanted: &Value, full_cpu: bool) -> Value {
     if !is_guaranteed(spec) {
         return wanted.clone();
@@ -51,7 +53,8 @@ pub(crate) fn raise_pod_totals(spec: &mut Value, added: &Value) {
     for kind in ["requests", "limits"] {
         let Some(totals) = spec["resources"][kind].as_object().cloned() else { continue };
         let sum = |(name, total): (&String, &Value)| {
-            // If only a request or only a limit is given, add it to both, because the pod's request must not exceed its limit.
+            // If `added` has only a request or only a limit, raise both pod totals by that value, because the pod's request must
+            // not exceed its limit.
             let extra = [kind, "limits", "requests"].into_iter().find_map(|kind| parse_millionths(&added[kind][name]))?;
             Some((name.clone(), json!(format_quantity(parse_millionths(total)? + extra))))
         };
@@ -61,7 +64,7 @@ pub(crate) fn raise_pod_totals(spec: &mut Value, added: &Value) {
     }
 }
 
-/// Follows the kubelet's QoS classification.
+/// Whether the pod has the QoS class `Guaranteed`, by the same rules as the kubelet uses.
 fn is_guaranteed(spec: &Value) -> bool {
     let is_set = |resources: &Value| {
         ["requests", "limits"].iter().any(|kind| resources[kind].as_object().is_some_and(|all| !all.is_empty()))

@@ -63,7 +63,8 @@ pub fn answer(body: &Value, known: &[KnownImage], options: &Options) -> Result<A
     Ok(Answer { review: envelope(&response), outcome })
 }
 
-/// Refuses a StatefulSet for a reason that its pod template does not show.
+/// Builds an answer that refuses a StatefulSet with `message`. The webhook uses it when the StatefulSet conflicts with existing
+/// pods or objects, which [`answer`] does not see.
 #[must_use]
 pub fn refusal(request: &Value, message: String) -> Answer {
     let mut response = json!({ "uid": request["uid"] });
@@ -149,8 +150,9 @@ fn would_abandon_data(request: &Value) -> bool {
     runs_unmanaged && new["annotations"][names::EXISTING_DATA].is_null()
 }
 
-/// Whether the StatefulSet has injected pods. Without the label, as after `kubectl rollout undo`, they would restart one by one as
-/// standalone servers while the others serve.
+/// Whether an update without the inject label affects injected pods: the old template had the label, and `replicas` is not 0.
+/// This can happen with `kubectl rollout undo`. The pods would restart one by one as standalone servers, while the remaining
+/// members still serve clients.
 fn would_leave_regent(request: &Value) -> bool {
     has_inject_label(&request["oldObject"]["spec"]["template"]["metadata"]) && request["object"]["spec"]["replicas"] != 0
 }

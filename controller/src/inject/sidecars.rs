@@ -1,5 +1,6 @@
 //! Helper containers that run the database image: WAL or binlog archiving, base backups, and bootstrap from a backup or existing
-//! data. Each has its own memory, and only they have the repository's credentials.
+//! data. Each helper's memory is accounted separately from the database container's. Only helpers get the credentials of the
+//! backup repository.
 //!
 //! Code stored in the database may run in these helpers as the database's user. So none has the cluster's CA or access to the
 //! supervisor. The archiver has no API server access, and sees only the agent's exchange directory, a subdirectory for shared
@@ -35,9 +36,11 @@ pub(super) const PASSWORDS_VOLUME: &str = "regent-passwords";
 
 /// The path of Regent's binary in the database container.
 pub(super) const REGENT_BINARY: &str = "/regent-bin/regent";
-/// The supervisor socket path given to helpers. Nothing listens on it: a helper's own supervisors create their sockets beside it.
+/// The supervisor socket path in a helper's environment. Nothing listens on it. The supervisors that a helper starts for its own
+/// servers create their sockets in the same directory.
 pub(super) const HELPER_SOCKET: &str = "/run/regent/supervisor.sock";
-/// The adopt container's separate mount of the exchange directory, because it may later lose access to the agent's directory.
+/// Where the adopt container mounts the exchange directory. It needs a separate mount, because it cannot enter the agent's
+/// directory once that belongs to a separate agent user.
 const EXCHANGE_MOUNT: &str = "/run/regent-exchange";
 /// The entry of a Secret that holds the encryption key.
 const KEY_FILE: &str = "key";
@@ -87,6 +90,7 @@ pub(super) fn passwords_volume(secret: &Value) -> Value {
     json!({ "name": PASSWORDS_VOLUME, "secret": { "secretName": secret, "defaultMode": 0o440, "items": items, "optional": true } })
 }
 
+/// Mounts the exchange directory at [`EXCHANGE_MOUNT`] in `helper`, and puts that path in the helper's environment.
 fn with_exchange_dir(mut helper: Value) -> Value {
     if let Some(mounts) = helper["volumeMounts"].as_array_mut() {
         let state = mounts.iter().find(|mount| mount["mountPath"] == agent::STATE_DIR).cloned();
@@ -184,8 +188,9 @@ pub(super) fn helper_mount(mut mount: Value, is_sidecar: bool) -> Option<Value> 
         return None;
     }
     if mount["mountPath"] == agent::TOKEN_DIR {
-        // Ignore what the database container mounts there. A bootstrap helper needs the ServiceAccount token to ask which member
-        // bootstraps. A sidecar gets another volume at that path, so that it has no token.
+        // Replace whatever the database container mounts at the token's path. A bootstrap helper needs the ServiceAccount token
+        // to ask the API server which member bootstraps the cluster. A sidecar gets an unrelated volume at that path, so that
+        // Kubernetes does not mount a token there.
         return Some(agent::token_mount(if is_sidecar { agent::BIN_VOLUME } else { agent::TOKEN_VOLUME }));
     }
     if mount["name"] == agent::SECRET_VOLUME {
@@ -198,7 +203,8 @@ pub(super) fn helper_mount(mut mount: Value, is_sidecar: bool) -> Option<Value> 
     Some(mount)
 }
 
-/// Merges two lists by `key`, and `first` wins. Entries of `second` come earlier, because variables in `first` may refer to them.
+/// Merges two lists of objects. If both have an entry with the same `key` value, the one in `first` is kept. The entries of
+/// `second` come earlier in the result, because environment variables in `first` may refer to them.
 pub(super) fn merge_by_key(first: &Value, second: &Value, key: &str) -> Vec<Value> {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let first = list(first);
@@ -251,7 +257,8 @@ fn insert_helper(spec: &mut Value, mut container: Value, access: RepoAccess) {
 }
 
 impl RepoAccess {
-    /// `prefix` distinguishes the volume names and mount paths of each helper.
+    /// Builds the access to `repo`. `prefix` goes into the Secrets' volume names and mount paths, so that they differ between
+    /// helpers.
     pub(super) fn of(repo: &BackupRepository, prefix: &str) -> Self {
         let mut access = Self::default();
         access.options_path = access.mount_secret(repo.secret.as_ref(), &format!("{prefix}-secret"));

@@ -1,5 +1,5 @@
-//! Snapshot support: a verification pod that mirrors the database's pods but shares only their configuration, and a container
-//! that runs before a bootstrap from a snapshot.
+//! Builds the pod that verifies a volume snapshot, and the init container that runs before a bootstrap from a snapshot. The
+//! verification pod copies a member's configuration, but mounts none of the member's data volumes.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,8 @@ use super::sidecars::{
 use super::{escape_added, older_image};
 use crate::names;
 
-/// The container that moves the source cluster's agent directory aside.
+/// The init container that moves aside the agent directory in a restored snapshot. That directory belongs to the cluster from
+/// which the snapshot was taken.
 pub(super) const RESET_CONTAINER: &str = "regent-renew";
 /// Volume types that hold no database data, so the verification pod may mount them.
 const SAFE_VOLUME_TYPES: [&str; 6] = ["emptyDir", "secret", "configMap", "projected", "downwardAPI", "csi"];
@@ -76,8 +77,9 @@ pub(crate) fn verifier_pod(member: &Pod, id: &str, claim: &Value) -> Result<Valu
     Ok(json!({ "metadata": { "labels": labels, "annotations": annotations }, "spec": pod }))
 }
 
-/// Replaces `data_claim` with the snapshot, and drops other data volumes. Also drops the API server token and the cluster's CA,
-/// because code stored in the data may run in this pod.
+/// Maps a member's volume to the verification pod's, or to `None` to omit it. The PVC `data_claim` becomes an ephemeral volume
+/// created from the snapshot. Other data volumes are omitted. So are the API server token and the cluster's CA, because code
+/// stored in the data may run in this pod.
 fn verifier_volume(volume: Value, data_claim: &str, claim: &Value) -> Option<Value> {
     if volume["persistentVolumeClaim"]["claimName"] == data_claim {
         return Some(json!({ "name": volume["name"], "ephemeral": { "volumeClaimTemplate": { "spec": claim } } }));

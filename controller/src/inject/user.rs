@@ -10,7 +10,8 @@ pub(crate) const ANNOTATION: &str = "regent.dev/agent-user";
 /// The annotation's value that a new `Database` gets by default.
 pub(crate) const PREFER_OWN: &str = "prefer-own";
 
-/// The agent's separate UID, which images do not use. Pods with user namespaces have no UID above [`MAX_UID`].
+/// The agent's UID when it runs as a separate user. Images do not use this UID. It is below [`MAX_UID`], the highest UID in a pod
+/// with a user namespace.
 pub(super) const AGENT_UID: i64 = 64_008;
 const MAX_UID: i64 = 65_535;
 
@@ -18,7 +19,8 @@ const MAX_UID: i64 = 65_535;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UserMode {
     Separate,
-    /// A separate user, but on some volumes the database's user keeps owning the agent's directory.
+    /// A separate user. If the volume does not let that user own the agent's directory, the database's user stays the owner and
+    /// the agent uses group access.
     PreferSeparate,
     /// The database's user.
     Database,
@@ -53,7 +55,7 @@ fn invalid_annotation(value: &str, hint: String) -> Refusal {
 }
 
 impl AgentUser {
-    /// `db_uid` is the server's user. `mode` is the annotation, if it is set.
+    /// Chooses the agent's user. `db_uid` is the database server's UID. `mode` is the value of [`ANNOTATION`], if it is set.
     pub(crate) fn of(mode: Option<UserMode>, adoption: Option<Adoption>, db_uid: i64, spec: &PodSpec) -> Result<Self, Refusal> {
         // A template that has no platform-assigned UID yet is only validated, so it needs no separate user.
         let Some(mode) = mode.filter(|_| db_uid != PLACEHOLDER_UID) else { return Ok(Self::Database) };

@@ -65,7 +65,7 @@ pub(crate) fn inherit(container: &Container, variables: &Variables) -> Inherited
         (pod_env::ROOT_PASSWORD, variables.root_password),
         (pod_env::ROOT_HOST, variables.root_host),
         (pod_env::INITDB_ARGS, variables.initdb_args),
-        // Regent's own variables for the extra accounts.
+        // Regent's own variables for the application's owner and reader accounts. They keep their names.
         (pod_env::APP_OWNER, &[pod_env::APP_OWNER]),
         (OWNER_PASSWORD, &[OWNER_PASSWORD]),
         (pod_env::APP_READER, &[pod_env::APP_READER]),
@@ -95,6 +95,7 @@ fn mounts(container: &Container) -> impl Iterator<Item = &VolumeMount> {
 }
 
 impl InheritedVariables {
+    /// Sets the agent's variable `target` from the first of `names` that `container` defines, directly or as a `_FILE` variable.
     fn add(&mut self, container: &Container, target: &str, names: &[&str]) {
         for name in names {
             if let Some(entry) = variable(container, name) {
@@ -104,8 +105,8 @@ impl InheritedVariables {
                 return self.add_file(container, target, name, &entry);
             }
         }
-        // Any `envFrom` source may have the variable, so reference them all. The kubelet skips missing keys and the last entry
-        // wins, which is the preferred name in the last source.
+        // Any `envFrom` source may have the variable, so add an entry for each name in each source. The kubelet skips missing
+        // keys and uses the last entry that has a value. The names are reversed so that the preferred one comes last.
         for source in names.iter().rev().flat_map(|name| env_from_refs(container, name)) {
             self.env.push(json!({ "name": target, "valueFrom": source }));
         }

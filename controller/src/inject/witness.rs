@@ -17,7 +17,7 @@ use crate::names::{self, ClusterName};
 /// The environment variable that makes an agent a witness. It is read in `regent_node::pod`.
 const WITNESS_ENV_VAR: &str = "REGENT_WITNESS";
 
-/// Whether the placeholder is an agent already.
+/// Whether the placeholder container has already been replaced by the witness agent.
 pub(super) fn is_injected(spec: &PodSpec) -> bool {
     spec.containers.iter().flat_map(|container| container.env.iter().flatten()).any(|variable| variable.name == WITNESS_ENV_VAR)
 }

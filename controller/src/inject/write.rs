@@ -124,13 +124,14 @@ fn add_init_containers(inits: &mut Vec<Value>, install: Value, facts: &Facts, ha
         (true, false) => (None, None, chown),
     };
     inits.splice(index..index, share.into_iter().chain(mkdir).chain(early));
-    // Install runs last, because the user's init containers may prepare the volume, and the agent must be the first sidecar to
-    // stop.
+    // The install container follows the user's init containers, because they may prepare the volume. The agent is added after it,
+    // because the agent must be the first sidecar to stop.
     inits.push(install);
     inits.extend(late);
 }
 
-/// Whether neither a bootstrap helper nor a plain init container in `later` needs the volume unchanged.
+/// Whether the agent's directory can change owner before the init containers in `later` start. It cannot if the pod has a restore
+/// or adoption helper, or if a non-sidecar container in `later` mounts the data volume: those need the volume unchanged.
 fn can_chown_early(later: &[Value], facts: &Facts) -> bool {
     let has_volume = |container: &Value| {
         let mut mounts = container["volumeMounts"].as_array().into_iter().flatten();
@@ -157,7 +158,8 @@ fn mask_agent_dir(container: &mut Value, facts: &Facts, has_raft_volume: bool) -
     any
 }
 
-/// `has_token`: the user explicitly requested the ServiceAccount token.
+/// Makes the database container run the supervisor, and adjusts its probes, mounts and security context. `has_token` is true if
+/// the user explicitly requested the ServiceAccount token.
 fn modify_database_container(container: &mut Value, facts: &Facts, has_token: bool) {
     container["command"] = agent::supervisor_command(facts);
     if let Some(fields) = container.as_object_mut() {
@@ -188,8 +190,8 @@ fn is_automounted_token(mount: &Value) -> bool {
     mount["mountPath"] == agent::TOKEN_DIR && mount["name"].as_str().is_some_and(|name| name.starts_with("kube-api-access-"))
 }
 
-/// Gives the volumes to the server's group without resetting their modes at each start. PostgreSQL refuses a group-writable data
-/// directory.
+/// Defaults `fsGroup` to the server's group, and sets `fsGroupChangePolicy` so that the kubelet does not make the files
+/// group-writable at each start. PostgreSQL refuses a group-writable data directory.
 fn set_fs_group(context: &mut Value, facts: &Facts) {
     let Value::Object(context) = context else { return };
     let gid = facts.account.gid.unwrap_or(facts.account.uid);
@@ -216,8 +218,8 @@ fn spread_across_nodes(out: &mut Value, spec: &PodSpec, facts: &Facts) {
     }]);
 }
 
-/// Retries a DNS lookup after 1 s instead of 5 s, unless the user chose otherwise. In a failover, replicas resolve the new
-/// primary while a DNS server on the lost node may still be in use.
+/// Sets the pod's resolver to retry a DNS lookup after 1 s instead of 5 s, unless the user chose otherwise. In a failover,
+/// replicas must resolve the new primary's name while queries may still go to a DNS server on the lost node.
 fn set_dns_options(dns: &mut Value) {
     let options = ensure_array(dns, "options");
     for (name, value) in [("timeout", "1"), ("attempts", "5")] {

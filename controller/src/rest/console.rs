@@ -30,7 +30,7 @@ use crate::database::audit::now_ms;
 use crate::gateway;
 use crate::http::{Reply, Service, reply};
 
-/// No login lasts longer, however long its token is valid or renewed.
+/// The maximum length of a session, even if its token is valid for longer or is renewed.
 const MAX_SESSION_MS: u64 = 12 * 3_600_000;
 /// How long a user has to complete the identity provider's login form.
 const LOGIN_TIMEOUT_MS: u64 = 600_000;

@@ -21,7 +21,7 @@ use crate::http::Reply;
 /// An empty comment line at this interval detects disconnected clients.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// Starts with the existing databases, or resumes after the event ID `last`.
+/// Opens the event stream. It first sends the existing databases or, if `last` is given, resumes after that event ID.
 pub(super) async fn stream(
     upstream: Upstream,
     query: &Map<String, Value>,
@@ -49,7 +49,7 @@ pub(super) async fn stream(
     Ok(reply)
 }
 
-/// Compact JSON has no raw line breaks, so the data is always one line.
+/// Formats a watch event as a server-sent event. Its data is always one line, because compact JSON has no raw line breaks.
 fn format_event(event: WatchEvent<Value>) -> Option<String> {
     let (name, object) = match event {
         WatchEvent::Added(object) | WatchEvent::Modified(object) => ("changed", object),

@@ -58,7 +58,7 @@ const ENDPOINTS: [Endpoint; 16] = [
     ("/openapi.json", "get", "This description.", None, 200, "Message"),
 ];
 
-/// OpenAPI 3.1, which uses JSON Schema unchanged.
+/// Builds the OpenAPI document. Version 3.1 accepts the generated JSON Schemas without conversion.
 pub(super) fn document() -> Value {
     let mut paths = Map::new();
     for endpoint in &ENDPOINTS {

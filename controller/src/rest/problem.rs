@@ -23,7 +23,7 @@ impl Problem {
         Self { status, detail: detail.to_owned(), remedy, allowed_methods: None }
     }
 
-    /// For a caller who may not be authenticated: `cause` goes only to the log.
+    /// Logs `cause` and leaves it out of the response, because the HTTP client may not be authenticated.
     pub(crate) fn with_logged_cause(status: StatusCode, detail: &'static str, cause: impl Display, remedy: &'static str) -> Self {
         tracing::warn!(cause = cause.to_string(), "{detail}");
         Self::new(status, &format!("{detail}: see the log of the Database API"), remedy)

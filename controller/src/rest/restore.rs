@@ -1,4 +1,5 @@
-//! Point-in-time restore into a new database: the source's fields, the request's overrides, and `from`.
+//! Point-in-time restore into a new database. Its spec combines fields of the source Database, the request's overrides, and a
+//! `from` field that points to the source's backups.
 
 use hyper::StatusCode;
 use jiff::Timestamp;
@@ -30,7 +31,8 @@ const COPIED_FIELDS: [&str; 12] = [
     "pod",
 ];
 
-/// `body` names the new database, and may set `at` and any field of a Database.
+/// Creates a Database from the backups of `old`. `body` names the new database, and may set the recovery time `at` and any field
+/// of a Database.
 pub(super) async fn restore(upstream: &Upstream, old: &NamespacedName, mut body: Map<String, Value>) -> Result<Reply, Problem> {
     let new = route::take_name(&mut body, Some(&old.namespace))?;
     let at = body.remove("at").map(|at| parse_time(&at)).transpose()?;

@@ -18,7 +18,8 @@ impl StreamLimit {
         Self { capacity, open_streams: Mutex::default() }
     }
 
-    /// At the limit, ends the oldest stream of the user with the most streams. `None` if `user` already has a fair share.
+    /// Gives `user` a slot for a new stream. At the limit, it frees one by ending the oldest stream of the user with the most
+    /// streams. It returns `None` instead if no user has at least two streams more than `user`.
     pub(super) fn admit(&self, user: &str) -> Option<Eviction> {
         let (holder, mut open) = (quota_key(user), self.open_streams.lock().unwrap_or_else(PoisonError::into_inner));
         open.retain(|(_, stream)| !stream.is_closed());
@@ -34,7 +35,8 @@ impl StreamLimit {
     }
 }
 
-/// All service accounts of a namespace count as one user, because a tenant can create any number of them.
+/// The name under which the streams of `user` are counted. All service accounts of a namespace share one name, because a tenant
+/// can create any number of them.
 fn quota_key(user: &str) -> &str {
     user.rsplit_once(':').filter(|_| user.starts_with("system:serviceaccount:")).map_or(user, |(namespace, _)| namespace)
 }

@@ -81,7 +81,8 @@ impl Upstream {
         Ok(review["status"]["userInfo"]["username"].as_str().unwrap_or_default().to_owned())
     }
 
-    /// Whether Kubernetes allows the caller `verb`. An empty namespace or name means all.
+    /// Whether Kubernetes lets the caller perform `verb` on the object. An empty `namespace` means all namespaces, and an empty
+    /// `name` means all objects of `kind`.
     pub(crate) async fn is_allowed(&self, verb: &str, kind: Kind, namespace: &str, name: &str) -> Result<bool, Problem> {
         let group = kind.api_version().split_once('/').map_or("", |(group, _)| group);
         let access = json!({ "verb": verb, "group": group, "resource": kind.plural(), "namespace": namespace, "name": name });
@@ -94,7 +95,7 @@ impl Upstream {
         self.send(Method::GET, format!("{}/{}", kind.path(Some(&id.namespace)), id.name), None).await
     }
 
-    /// Uses the query's `namespace`, `limit` and `continue`.
+    /// Lists one page of objects, selected by the query's `namespace`, `limit` and `continue`.
     pub(crate) async fn list(&self, kind: Kind, query: &Map<String, Value>) -> Result<Value, Problem> {
         let limit = match query_param(query, "limit") {
             Some(limit) => limit.parse::<u32>().ok().filter(|limit| (1..=PAGE_SIZE).contains(limit)).ok_or_else(|| {
@@ -122,7 +123,7 @@ impl Upstream {
         Err(Problem::new(StatusCode::INSUFFICIENT_STORAGE, &detail, "query Kubernetes directly: kubectl get backups"))
     }
 
-    /// Adds the kind and name to `body`. Unknown fields are rejected.
+    /// Creates an object from `body`, after adding its kind and name. The API server rejects unknown fields.
     pub(crate) async fn create(&self, kind: Kind, id: &NamespacedName, mut body: Value) -> Result<Value, Problem> {
         body["apiVersion"] = json!(kind.api_version());
         body["kind"] = json!(kind.as_str());

@@ -207,7 +207,7 @@ fn subject(common_name: &str) -> DistinguishedName {
     name
 }
 
-/// Backdates the start by an hour, for clocks that are behind.
+/// Makes the certificate expire `lifetime` after `now`. Its start is backdated by an hour, for clients whose clocks are behind.
 fn set_validity(params: &mut CertificateParams, now: Timestamp, lifetime: Duration) -> Result<(), CertificateError> {
     let to_date_time = |second: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(u64::try_from(second).unwrap_or(0));
     params.not_before = to_date_time(now.as_second() - 3600);

@@ -40,7 +40,8 @@ impl<'a> LiveState<'a> {
         fail_closed(self.has_running_cluster().await.map(|runs| runs.then(|| refusal.to_string())))
     }
 
-    /// The refusal message if the change would take over unmanaged pods, add a blocked cluster, or rename a running one.
+    /// The refusal message if the change would take over pods that run a database without Regent, add a cluster that cannot be
+    /// created, or rename a running cluster.
     async fn find_conflict(&self) -> Result<Option<String>, ApiError> {
         let set = &self.request["object"];
         // A StatefulSet adopts every pod that matches its selector, including orphans and pods created before Regent was
@@ -92,7 +93,8 @@ impl<'a> LiveState<'a> {
     }
 }
 
-/// Turns a failed check into a refusal. The caller is not authenticated, so the API server's error goes only to the log.
+/// Turns a failed check into a refusal. The sender of the admission review is not authenticated, so the API server's error goes
+/// only to the log.
 fn fail_closed(result: Result<Option<String>, ApiError>) -> Option<String> {
     result.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot check for existing workloads");

@@ -1,4 +1,4 @@
-//! Reads an admission review. The caller is not authenticated, so it may be anyone.
+//! Reads an admission review. The webhook does not authenticate its clients, so anyone may have sent the review.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, LazyLock};

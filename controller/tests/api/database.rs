@@ -50,7 +50,7 @@ async fn create_database(world: &World, name: &str, spec: Value) -> Result<Datab
     created.try_parse().map_err(|error| error.to_string())
 }
 
-/// The status as JSON, with the aliases that the Rust types lack.
+/// The status as JSON. Unlike the Rust types, it includes the new aliases of legacy fields, such as `message` for `says`.
 async fn raw_status<K: kube::Resource<DynamicType = ()>>(world: &World, name: &str) -> Value {
     let api = Api::<DynamicObject>::namespaced_with(world.client.clone(), &world.namespace, &ApiResource::erase::<K>(&()));
     api.get(name).await.unwrap().data["status"].take()
@@ -207,7 +207,7 @@ async fn statuses_of_an_earlier_release_gain_aliases_when_the_controller_starts(
 }
 
 #[tokio::test]
-async fn spec_from_can_be_removed_but_not_changed() {
+async fn restore_source_in_the_spec_can_be_removed_but_not_changed() {
     let Some(world) = world_with_crds().await else { return };
     create_database(&world, "shop", json!({ "engine": "mariadb", "from": { "store": "s3://a/b/c" } })).await.unwrap();
     let refused = patch_spec(&world, "shop", json!({ "from": { "store": "s3://a/b/d" } })).await.unwrap_err();
@@ -294,7 +294,8 @@ fn chart_crds_match_the_generated_ones() {
     assert_eq!(found, wanted, "regenerate it with REGENT_UPDATE_KINDS=1, and review the diff");
 }
 
-/// Otherwise the Database would mount the other cluster's Secret, and send its requests to that cluster's agents.
+/// With the same cluster name, the Database would mount the other cluster's Secret, and send its requests to that cluster's
+/// agents.
 #[tokio::test]
 async fn a_database_does_not_take_the_cluster_name_of_another_stateful_set() {
     let Some(world) = world_with_crds().await else { return };

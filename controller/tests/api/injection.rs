@@ -54,7 +54,8 @@ async fn start_webhook(world: &World) -> TestWebhook {
     TestWebhook { name, serving, stop }
 }
 
-/// The chart's webhooks, limited to one namespace and served at `url`. The API server parses the YAML of the chart's snapshot.
+/// The chart's webhooks, limited to one namespace and served at `url`. They come from the chart's rendered test snapshot. A
+/// dry-run request to the API server converts that YAML to JSON.
 async fn webhook_configuration(world: &World, name: &str, url: &str) -> MutatingWebhookConfiguration {
     let snapshot = include_str!("../../../charts/tests/snapshots/regent.yaml");
     let part = snapshot.split("\n---\n").find(|part| part.contains("\nkind: MutatingWebhookConfiguration\n"));
@@ -125,7 +126,7 @@ async fn injected_pod_is_admitted_under_the_restricted_pod_security_standard() {
     stop_webhook(&world, &hook).await;
 }
 
-/// On older API servers both cases are the same, because they drop pod-level resources.
+/// Older API servers drop pod-level resources, so there the test's second pod is the same as its first.
 #[tokio::test]
 async fn pod_keeps_its_qos_class_with_and_without_pod_level_resources() {
     let Some(world) = world().await else { return };

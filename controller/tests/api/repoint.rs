@@ -52,7 +52,8 @@ async fn only_the_newest_primary_is_routed_and_labeled_after_each_mode_change() 
     assert_eq!(primary_service_selector(&world).await, json!({ POD_NAME_LABEL: "db-1" }));
     assert_eq!((world.role_of("db-0").await, world.role_of("db-1").await), ("unknown".to_owned(), "primary".to_owned()));
 
-    // Keep a selector that matches no pod. If it were removed, db-1 would stay in the EndpointSlices that Kubernetes manages.
+    // The controller must leave a selector that matches no pod. If it removed the selector, db-1 would stay in the EndpointSlices
+    // that Kubernetes manages.
     set_routing_mode(&world, "endpointSlice").await;
     world.publish_primary("db-primary-v4", "9", &old).await;
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();

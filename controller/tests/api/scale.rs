@@ -58,7 +58,8 @@ impl Service for MockAgents {
             (&Method::GET, None) => reply(StatusCode::OK, "application/json", self.cluster_view().to_string()),
             (&Method::DELETE, Some(id)) => {
                 let given = request.headers().get("authorization").map(|value| value.to_str().unwrap().to_owned());
-                // Like real agents: fewer than three voters tolerate no failure, so the removal needs `force`.
+                // Like real agents, require `force` for a removal that leaves fewer than three voters, because those tolerate no
+                // failure.
                 let authorized = given == Some(format!("Bearer {}", self.token));
                 let forced = request.uri().query().is_some_and(|query| query.contains("force=true"));
                 if authorized && !forced && self.members.lock().unwrap().len() <= 3 {

@@ -240,7 +240,7 @@ fn raft_log_is_on_its_own_volume_or_on_the_data_volume() {
     assert!(!injected(&pod)["spec"]["initContainers"][0]["command"].as_array().unwrap().contains(&json!("--make")));
 }
 
-/// The database server must not be able to change the agent's Raft state.
+/// A read-only mount covers (masks) the agent's directory, so that the database server cannot change the agent's Raft state.
 #[test]
 fn agent_dir_is_masked_wherever_the_whole_volume_is_mounted() {
     let masked_paths = |pod: &Value| {
@@ -284,7 +284,8 @@ fn agent_dir_is_masked_in_sidecars_that_start_before_install() {
     assert_eq!(names, ["chown", "mesh", "regent-folder", "files", "later", "regent-install", "regent-agent"]);
     assert_eq!(inits[2]["command"], json!(["/regent", "install", "--make", "/state/regent-agent", "/regent-bin/regent"]));
     assert_eq!(inits[3]["volumeMounts"][1], json!({ "name": "regent-bin", "mountPath": "/all/regent-agent", "readOnly": true }));
-    // Plain init containers get no mask, because they may need to chown the whole volume to the database's user.
+    // The agent's directory stays visible to init containers that are not sidecars, because they may need to chown the whole
+    // volume to the database's user.
     for index in [0, 4] {
         assert_eq!(inits[index]["volumeMounts"], all, "{}", names[index]);
     }
@@ -549,7 +550,7 @@ fn only_regents_scheduling_gate_is_removed() {
 }
 
 #[test]
-fn regent_managed_arguments_go_only_to_the_adopted_server() {
+fn arguments_for_regent_managed_parameters_are_passed_only_to_the_server_being_adopted() {
     let table = [
         ("postgres:17", "/var/lib/postgresql/data", json!(["-c", "config_file=/etc/pg/postgresql.conf", "-N", "200"])),
         ("mysql:8.4", "/var/lib/mysql", json!(["--defaults-file=/etc/db/my.cnf", "--log-bin", "--max-connections=200"])),

@@ -56,7 +56,7 @@ fn pod_level_resources_grow_by_the_injected_containers() {
 }
 
 #[test]
-fn hung_agent_gets_a_short_grace_period() {
+fn agent_that_fails_its_liveness_probe_gets_a_short_grace_period() {
     let after = injected(&mysql_pod());
     assert_eq!(agent(&after)["livenessProbe"]["terminationGracePeriodSeconds"], 10);
     assert!(

@@ -29,7 +29,7 @@ fn containers(member: &Value) -> Vec<Value> {
     lists.into_iter().flatten().filter_map(Value::as_array).flatten().cloned().collect()
 }
 
-/// The variables and the command as the process gets them.
+/// The container's variable values, command and arguments after the kubelet has expanded `$(NAME)` in them.
 fn expanded(container: &Value) -> Vec<String> {
     let variables = Variables::of(&serde_json::from_value(container.clone()).unwrap());
     let list = |name: &str| container[name].as_array().into_iter().flatten();

@@ -50,7 +50,8 @@ fn agent_dir_is_chowned_before_sidecars_unless_a_later_container_needs_it_unchan
         { "name": "wait", "image": "busybox:1" },
     ]);
     assert_eq!(names(&before), ["regent-folder", "regent-home", "files", "wait", "regent-install", "regent-agent"]);
-    // Existing data is detected before the chown, so if the pod stops there, the user can still adopt it or restore a backup.
+    // `--volume` checks for an existing database before the chown. If that check stops the pod, the user can still adopt the data
+    // or restore a backup.
     assert!(command(&injected(&before), "regent-folder").contains(&"--volume"));
     assert_eq!(command(&injected(&before), "regent-home"), ["/regent", "folder", "--early", "/state/regent-agent"]);
     let late = ["regent-folder", "files", "wait", "regent-install", "regent-home", "regent-agent"];
@@ -76,7 +77,8 @@ fn agent_dir_of_a_snapshot_is_moved_aside_before_it_is_masked() {
     assert_eq!(names[3..], ["regent-install", "regent-restore", "regent-home", "regent-agent"]);
 }
 
-/// At its next start, the adopt container has no access to the agent's directory.
+/// When the pod restarts, the agent's directory belongs to the agent's user, so the adopt container cannot reach the subdirectory
+/// through it.
 #[test]
 fn adopt_container_mounts_the_agents_shared_subdirectory_separately() {
     let mut before = pod_with_agent_user("own");
@@ -97,7 +99,7 @@ fn prefer_own_user_mode_falls_back_to_group_access_to_the_agent_dir() {
 }
 
 #[test]
-fn reverting_to_the_database_user_first_shares_the_agent_dir_as_its_owner() {
+fn former_agent_user_opens_its_dir_to_the_group_before_the_database_user_takes_ownership() {
     let after = injected(&pod_with_agent_user("database"));
     assert_eq!(init_uids(&after), [("regent-home", 64_008), ("regent-install", 999), ("regent-agent", 999)]);
     assert_eq!(command(&after, "regent-home"), ["/regent", "folder", "--share", "/state/regent-agent"]);

@@ -34,7 +34,7 @@ pub struct Oidc {
     pub client_id: String,
     /// The console's own URL.
     pub redirect_url: String,
-    /// Separated by spaces.
+    /// The OAuth scopes to request, separated by spaces.
     pub scopes: String,
     /// Holds the optional files `client-secret` and `ca.crt`.
     pub directory: Option<PathBuf>,
@@ -108,7 +108,7 @@ impl Oidc {
         Ok(login)
     }
 
-    /// OpenID Connect Core, sections 3.1.3.7 and 12.2.
+    /// Checks the claims of the ID token in `reply` (OpenID Connect Core, sections 3.1.3.7 and 12.2).
     fn validate_id_token(&self, reply: &Value, expected: ExpectedClaim<'_>) -> Result<Login, Problem> {
         let token = reply["id_token"].as_str().ok_or_else(|| refused("the identity provider sent no ID token"))?;
         let payload = token.split('.').nth(1).and_then(|payload| URL_SAFE_NO_PAD.decode(payload).ok());

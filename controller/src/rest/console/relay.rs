@@ -18,7 +18,8 @@ use crate::rest::problem::Problem;
 use crate::rest::{bearer_header, read_json, route};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// A gateway pod on a lost node stays in the Service for a while, just when the console is needed. So retry the connection.
+/// Connecting is retried, because a gateway pod on a lost node stays in the Service for a while. Users need the console during
+/// just such an outage.
 const CONNECT_ATTEMPTS: usize = 3;
 
 /// Where the gateway is.
