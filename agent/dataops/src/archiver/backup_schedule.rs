@@ -98,8 +98,9 @@ mod tests {
     #[test]
     fn backups_back_off_while_the_primary_still_reports_needing_one() {
         let mut schedule = BackupSchedule::default();
-        let first_due =
-            |schedule: &mut BackupSchedule, from| (from..).find(|at| schedule.is_due(&status_needing_backup(), None, minute(*at)));
+        let first_due = |schedule: &mut BackupSchedule, from| {
+            (from..).find(|at| schedule.is_due(&status_needing_backup(), None, minute(*at)))
+        };
         assert_eq!(first_due(&mut schedule, 0), Some(0));
         run(&mut schedule, true, 0);
         assert_eq!(first_due(&mut schedule, 0), Some(4));

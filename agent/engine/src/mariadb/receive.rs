@@ -412,7 +412,11 @@ mod tests {
     #[test]
     fn clone_gtid_state_includes_servers_whose_last_write_precedes_the_clone() {
         assert_eq!(gtid_state_for_clone("0-1-7,0-2-9,0-3-20", "0-2-9"), "0-2-9,0-1-7");
-        assert_eq!(gtid_state_for_clone("0-1-12,0-2-9", "0-2-9"), "0-2-9", "server 1 is omitted: its later writes arrive by replication");
+        assert_eq!(
+            gtid_state_for_clone("0-1-12,0-2-9", "0-2-9"),
+            "0-2-9",
+            "server 1 is omitted: its later writes arrive by replication"
+        );
         assert_eq!(gtid_state_for_clone("0-2-15", "0-2-9"), "0-2-9");
     }
 }
