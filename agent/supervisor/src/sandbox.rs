@@ -99,6 +99,11 @@ impl Sandbox {
             let conditions = [argument(0, SeccompCmpOp::Eq, family)?].into_iter().chain(socket_type.clone()).collect();
             denied.entry(libc::SYS_socket).or_default().push(SeccompRule::new(conditions)?);
         }
+        // TCP Fast Open connects as part of a send call.
+        for (syscall, flags_index) in [(libc::SYS_sendto, 3), (libc::SYS_sendmsg, 2), (libc::SYS_sendmmsg, 3)] {
+            let has_flag = SeccompCmpOp::MaskedEq(libc::MSG_FASTOPEN.unsigned_abs().into());
+            denied.insert(syscall, vec![SeccompRule::new(vec![argument(flags_index, has_flag, libc::MSG_FASTOPEN)?])?]);
+        }
         let deny = SeccompAction::Errno(libc::EACCES.unsigned_abs());
         let filter = SeccompFilter::new(denied, SeccompAction::Allow, deny, std::env::consts::ARCH.try_into()?)?;
         seccompiler::apply_filter(&BpfProgram::try_from(filter)?)
@@ -110,6 +115,8 @@ mod tests {
     use std::fs;
     use std::net::{TcpListener, TcpStream, UdpSocket};
     use std::os::unix::net::{UnixListener, UnixStream};
+
+    use rustix::net::{AddressFamily, SendFlags, SocketType};
 
     use super::*;
 
@@ -125,6 +132,17 @@ mod tests {
         let written =
             run_sandboxed(&sandbox, || ["page", "link/page"].map(|name| fs::write(own.path().join(name), "old").is_ok()));
         assert_eq!(written, [true, !limits_writes()]);
+    }
+
+    #[test]
+    fn tcp_fast_open_cannot_replace_connect() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let sent = run_sandboxed(&Sandbox { writable: Vec::new(), network: Network::AcceptOnly }, || {
+            let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+            let fast_open = SendFlags::from_bits_retain(libc::MSG_FASTOPEN.unsigned_abs());
+            rustix::net::sendto(socket, b"x", fast_open, &listener.local_addr().unwrap())
+        });
+        assert_eq!(sent, Err(rustix::io::Errno::ACCESS));
     }
 
     #[test]
