@@ -14,7 +14,7 @@ use rcgen::{
 use regent_core::MemberId;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::rotation::{cross_certs_pem, read};
+use super::rotation::{complete_committed_rotation, cross_certs_pem, read};
 use super::{Holder, PeerName, cross_certs, parse_cas};
 
 pub(crate) const VALID_YEARS: i32 = 10;
@@ -133,7 +133,9 @@ impl Authority {
         }
     }
 
+    /// First completes an interrupted CA rotation, which may have replaced the key but not the certificate.
     pub(crate) fn read(dir: &Path) -> Result<Self, CertsError> {
+        complete_committed_rotation(dir)?;
         let (ca, key) = (dir.join("ca.pem"), dir.join("ca.key"));
         let bad = |error: rcgen::Error| CertsError::BadCa { ca: ca.clone(), key: key.clone(), reason: error.to_string() };
         let text = read(&ca)?;

@@ -70,6 +70,11 @@ pub fn begin_rotation(dir: &Path) -> Result<(), CertsError> {
     recover_rotation(dir)
 }
 
+/// Unlike [`recover_rotation`], never discards a staged key, because a concurrent [`begin_rotation`] may still commit it.
+pub(crate) fn complete_committed_rotation(dir: &Path) -> Result<(), CertsError> {
+    if staged_path(&dir.join("ca.pem")).exists() { recover_rotation(dir) } else { Ok(()) }
+}
+
 /// Completes or discards an interrupted [`begin_rotation`].
 fn recover_rotation(dir: &Path) -> Result<(), CertsError> {
     let (ca, key) = (dir.join("ca.pem"), dir.join("ca.key"));
@@ -274,6 +279,18 @@ mod tests {
         // Only the key of m1 was replaced, so it does not match m1's certificate.
         fs::copy(dir.path().join("m2.key"), dir.path().join("m1.key")).unwrap();
         assert_eq!(renew(dir.path()).unwrap(), [dir.path().join("m1.pem")]);
+    }
+
+    #[test]
+    fn certificate_issued_after_an_interrupted_rotation_is_trusted() {
+        let dir = cert_dir();
+        let (ca, key) = (dir.path().join("ca.pem"), dir.path().join("ca.key"));
+        let before = read(&ca).unwrap();
+        let new = new_ca(&before, &read(&key).unwrap()).unwrap();
+        fs::write(&key, &new.key).unwrap();
+        fs::write(staged_path(&ca), &new.ca).unwrap();
+        add_hosts(dir.path(), &[(1, "10.0.0.9".to_owned())]).unwrap();
+        assert!(trusts(&before, &dir.path().join("m1.pem")));
     }
 
     #[test]
