@@ -43,7 +43,7 @@ fn is_safe_set(statement: &str) -> bool {
     let session = match words[..] {
         ["set", "role", role, ..] => matches!(role, "all" | "default" | "none"),
         ["set", "default" | "password" | "resource" | "statement", ..] => false,
-        ["set", ..] => !words.contains(&"from"),
+        ["set", ..] => !words.contains(&"from") && !words.contains(&"table"),
         _ => false,
     };
     // A word before a parenthesis is a function name, so it must be in `SAFE_FUNCTIONS`.
@@ -125,6 +125,7 @@ mod tests {
             "SET @a = login ()",
             "SET @a = `login`()",
             "SET @a = (SELECT COUNT(*) FROM log.logins)",
+            "SET @a = (TABLE log.logins LIMIT 1)",
             "SET @a = 1, @@global.b = 1",
             "SET PERSIST a = 1",
             "SET STATEMENT a = 1 FOR UPDATE t SET b = 1",
