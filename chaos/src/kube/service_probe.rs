@@ -84,7 +84,11 @@ async fn probe(
                     });
                 }
             }
-            Some(Ok(Some(1))) = in_flight.join_next() => return true,
+            Some(result) = in_flight.join_next() => {
+                if matches!(result, Ok(Some(1))) {
+                    return true;
+                }
+            }
         }
     }
     false
