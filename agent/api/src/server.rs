@@ -1,7 +1,7 @@
 //! The listener. It accepts connections up to a limit, and stops gracefully.
 //!
 //! Kubelets probe this port and restart an agent that does not respond. To stay reachable, the listener closes idle connections
-//! to admit new ones ([`regent_connlimit`]), and limits the connections per client address. The listener does not poll.
+//! to admit new ones ([`regent_connlimit`]), and limits the connections per client address.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -6,7 +6,8 @@
 use regent_access::WITHHELD;
 use serde_json::Value;
 
-/// The fields that keep line breaks: plans, program output and certificates. Elsewhere a line break could forge a row.
+/// The fields that keep line breaks: messages, errors, program output (`said`) and certificates. Elsewhere a line break could
+/// forge a table row.
 const MULTILINE_FIELDS: [&str; 4] = ["message", "error", "said", "database_ca"];
 
 /// Replaces control characters with spaces.

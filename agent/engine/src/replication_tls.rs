@@ -301,7 +301,7 @@ impl ReplicationTls {
 
 impl fmt::Debug for ReplicationTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Wire").field("peers", &self.inner().peers.keys().collect::<Vec<_>>()).finish_non_exhaustive()
+        f.debug_struct("ReplicationTls").field("peers", &self.inner().peers.keys().collect::<Vec<_>>()).finish_non_exhaustive()
     }
 }
 

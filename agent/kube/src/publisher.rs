@@ -35,7 +35,7 @@ pub struct PublisherOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Published {
     pub epoch: Epoch,
-    /// The time from becoming writable to the reply to the last write. `None` if no write was needed.
+    /// The time from the database becoming writable until the API server confirmed the last update. `None` if none was needed.
     pub took: Option<Duration>,
 }
 

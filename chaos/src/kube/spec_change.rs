@@ -13,7 +13,7 @@ use crate::ensure_in_time;
 /// Time for a change to take effect. It may replace every pod, and replicas return one at a time.
 const TIMEOUT: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The parameter to change. Every engine has it, and reads it only at startup.
+/// The parameter to change. Every engine has it.
 const PARAMETER: &str = "max_connections";
 
 /// Version suffix of a fake patch release, which is the same image under another tag.

@@ -172,10 +172,9 @@ impl<'a> Round<'a> {
         let (primary, epoch): (Option<MemberId>, Epoch) = (self.initial_view.primary, self.initial_view.epoch);
         ensure!(
             view.primary == primary && view.epoch == epoch,
-            "{:?} in {} should have stayed primary in {epoch}: {:?} serves",
-            primary,
-            view.epoch,
-            view.primary
+            "{primary:?} should have stayed primary in {epoch}, but {:?} is primary in {}",
+            view.primary,
+            view.epoch
         );
         Ok(())
     }

@@ -70,7 +70,7 @@ pub(crate) async fn find_creation_blocker(client: &kube::Client, set: &StatefulS
     Ok(if let Preflight::Blocked(blocker) = outcome { Some(blocker) } else { None })
 }
 
-/// Whether a member has recorded in the cluster's ConfigMap (the bootstrap record) that it bootstraps the cluster.
+/// Whether a member has claimed the bootstrap in the cluster's ConfigMap. The bootstrap may still be running.
 pub(super) fn is_bootstrapped(existing: &[(Kind, DynamicObject)]) -> bool {
     existing.iter().any(|(kind, object)| *kind == Kind::ConfigMap && is_claimed(object))
 }

@@ -47,7 +47,7 @@ impl Catalogue {
         ids.filter_map(|id| id.time().map(|time| (id, time)))
     }
 
-    /// Fails if damage hides the end of the archive, so that a partial restore is not reported as the latest state.
+    /// Fails if damaged objects prevent replay to the archive's end, so that an earlier state is not reported as the latest state.
     pub(super) fn check_archive_end_readable(&self, coverage: &Coverage) -> Result<(), Refusal> {
         let from = if coverage.end < self.lineage.len() { self.first_downloaded_piece(coverage.first) } else { coverage.end };
         let skipped = from.checked_sub(1).map(|index| self.lineage[index].id());

@@ -90,7 +90,7 @@ pub enum Input {
     AgentResumed,
     /// The result of [`Output::ProbePrimary`].
     PrimaryProbed { primary: MemberId, responder: Responder },
-    /// The receiver must be reconfigured, because the replication password has changed.
+    /// The receiver must be reconfigured, for example because the replication password has changed.
     FollowAnew,
     /// The replicas that are connected to this primary.
     Attached(Vec<AttachedReplica>),

@@ -1,4 +1,4 @@
-//! Pauses a MySQL or MariaDB receiver while its primary's host does not answer.
+//! Stops a MySQL or MariaDB replica's receiver (IO thread) while its primary's host does not answer.
 //!
 //! After 8 s of silence the server reconnects by itself, and nothing interrupts that attempt. A failover would have to wait for
 //! it. So the agent stops the receiver while it is still connected, and starts it as soon as the primary's server answers a

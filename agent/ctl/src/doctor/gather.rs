@@ -32,8 +32,8 @@ pub(super) async fn collect_facts(client: &Client) -> Facts {
 }
 
 /// Returns the most current view of the cluster. The first agent that reports a cluster ID determines which cluster that is. That
-/// agent may be partitioned, so all views of its cluster are ranked: by generation, then by epoch, then by whether they have a
-/// Raft leader.
+/// agent may be partitioned, so all views of its cluster are ranked: by generation (which each recovery from quorum loss raises),
+/// then by epoch, then by whether they have a Raft leader.
 fn best_view(agents: &[Agent]) -> Option<ClusterView> {
     let views = agents.iter().filter_map(|agent| agent.cluster.as_ref().ok());
     let first = views.clone().min_by_key(|view| view.cluster_id.is_empty())?;

@@ -28,7 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A peer whose Raft log lacks at most this many entries counts as caught up, because that many may be in flight.
 const MAX_LAG_ENTRIES: u64 = 16;
 
-/// Handles a join request. Any member can refuse it permanently, and the leader decides all other cases.
+/// Handles a join request. The member that receives it refuses one that can never succeed. The Raft leader decides all others.
 pub(crate) async fn handle_join(shared: &Arc<Shared>, from: MemberId, join: Join) -> JoinReply {
     let consensus = shared.consensus();
     let state = Arc::clone(&consensus.state().borrow().state);

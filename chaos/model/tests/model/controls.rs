@@ -57,15 +57,15 @@ controls! {
     promotion_without_min_position_loses_a_write_in_next_failover: MinPositionAtPromotion => LOST_WRITE;
     candidate_below_min_position_loses_a_write: MinPositionRequired => LOST_WRITE;
     sync_set_change_without_min_position_loses_a_write: MinPositionAtSetSync => LOST_WRITE;
-    min_position_read_before_sync_wait_loses_a_write: MinPositionAfterSyncWait => LOST_WRITE;
-    unverified_sync_wait_loses_a_write: SyncWaitVerified => LOST_WRITE;
+    min_position_read_before_sync_replication_is_on_loses_a_write: MinPositionAfterSyncWait => LOST_WRITE;
+    unverified_sync_replication_loses_a_write: SyncWaitVerified => LOST_WRITE;
     // 4: sync set changes race with promotions or with the server's wait for replicas.
     promotion_that_ignores_sync_version_allows_two_writers: PromotionChecksVersion => TWO_WRITERS;
     releasing_commits_on_inherited_degraded_state_loses_a_write: OwnDegradedCommit => LOST_WRITE;
-    releasing_commits_before_degraded_is_committed_loses_a_write: CommitThenRelease => LOST_WRITE;
-    changing_sync_wait_with_pending_proposal_loses_a_write: OneChangeAtATime => LOST_WRITE;
+    acking_clients_before_raft_records_degraded_mode_loses_a_write: CommitThenRelease => LOST_WRITE;
+    changing_sync_replication_with_pending_proposal_loses_a_write: OneChangeAtATime => LOST_WRITE;
     a_failover_while_degraded_makes_two_writers: DegradedRefusesFailover => TWO_WRITERS;
-    accepting_writes_before_sync_wait_allows_two_writers: SyncWaitBeforeWrites => TWO_WRITERS;
+    accepting_writes_before_sync_replication_is_on_allows_two_writers: SyncWaitBeforeWrites => TWO_WRITERS;
     // 5: a primary resumes an epoch that it has vacated (given up).
     resuming_vacated_epoch_breaks_fencing: VacatedIsFinal => UNFENCED;
     vacated_epoch_lost_in_restart_breaks_fencing: VacatedIsDurable => UNFENCED;

@@ -1,4 +1,4 @@
-//! Negative controls: each disabled safeguard must cause a violation in some seed. Otherwise the checks cannot detect that failure.
+//! Negative controls: disabling a safeguard must violate an invariant for some seed. So the simulation would detect its loss.
 
 use regent_sim::{Control, Options, run};
 
@@ -28,10 +28,10 @@ macro_rules! controls {
 controls! {
     ack_from_outside_the_sync_set_loses_a_write: AcknowledgesOutsideTheSet => "no_acked_loss";
     member_state_lost_in_agent_crash_is_detected: RecordForgotten => "vacated_is_final" | "promise_kept" | "no_acked_loss";
-    automatic_reconnect_violates_freeze: ReconnectsByItself => "promise_kept" | "no_acked_loss";
+    replica_reconnecting_to_old_primary_during_failover_is_detected: ReconnectsByItself => "promise_kept" | "no_acked_loss";
     position_reported_before_receiver_stops_is_detected: PositionBeforeStop => "promise_kept" | "no_acked_loss";
     replica_dropping_received_transactions_loses_a_write: ReceivedIsLost => "no_acked_loss";
-    ignored_ballots_are_detected: BallotIgnored => "promise_kept" | "no_acked_loss";
+    accepting_a_stale_leader_command_is_detected: BallotIgnored => "promise_kept" | "no_acked_loss";
     position_reported_for_an_earlier_failover_loses_a_write: AnswerOfAnOlderFreeze => "no_acked_loss";
     clocks_that_drift_beyond_the_margin_make_two_writers: ClocksDrift => "fenced_before_promote" | "one_writer";
     skipping_wait_for_old_leases_allows_two_writers: NewLeaderDoesNotWait => "fenced_before_promote" | "one_writer";
@@ -40,17 +40,17 @@ controls! {
     disabled_dead_mans_switch_is_detected: SwitchDoesNotFire => "one_writer";
     a_kill_that_releases_commits_loses_writes: KillReleases => "no_acked_loss" | "one_writer";
     missing_minimum_promotion_position_loses_a_write: FloorDropped => "no_acked_loss";
-    releasing_commits_before_degraded_is_committed_loses_a_write: ReleaseBeforeCommit => "no_acked_loss";
-    accepting_writes_before_sync_wait_loses_a_write: OpensBeforeTheWait => "no_acked_loss";
-    unverified_sync_wait_loses_a_write: ProofSkipped => "no_acked_loss";
+    acking_clients_before_raft_records_degraded_mode_loses_a_write: ReleaseBeforeCommit => "no_acked_loss";
+    accepting_writes_before_sync_replication_is_on_loses_a_write: OpensBeforeTheWait => "no_acked_loss";
+    not_verifying_sync_replication_loses_a_write: ProofSkipped => "no_acked_loss";
     unnoticed_reboot_loses_a_write: MemoryNotMissed => "no_acked_loss";
     exit_reported_early_allows_two_writers: EndToldEarly => "one_writer" | "vacated_is_final";
-    unrecorded_data_swap_is_detected: SwapNotRecorded => "right_data" | "no_acked_loss";
+    replacing_data_dir_before_persisting_member_state_is_detected: SwapNotRecorded => "right_data" | "no_acked_loss";
     restore_id_lost_in_agent_restart_restores_twice: TicketForgotten => "one_swap_per_request";
     an_upgrade_of_a_stale_copy_loses_writes: UpgradeOfAStaleCopy => "no_acked_loss";
     quorum_loss_recovery_with_reachable_member_is_detected: ReachableMembersIgnored => "one_writer" | "fenced_before_promote" | "no_acked_loss";
     quorum_loss_recovery_without_epoch_skip_reuses_an_epoch: EpochsNotSkipped => "epochs_grow";
     unverified_suspension_is_detected: SuspensionNotVerified => "one_writer";
     resume_without_lease_is_detected: ResumedWithoutLease => "one_writer";
-    fencing_exemption_with_other_voters_is_detected: ExemptBesideOtherVoters => "one_writer";
+    not_fencing_a_primary_that_is_not_the_only_voter_allows_two_writers: ExemptBesideOtherVoters => "one_writer";
 }

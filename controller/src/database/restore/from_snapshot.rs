@@ -35,7 +35,7 @@ const CLOCK_MARGIN: SignedDuration = SignedDuration::from_secs(20);
 struct SnapshotOrigin {
     /// The UID of the Database that the claim was created for.
     database: String,
-    /// The source to put in the pod template.
+    /// What the pods restore from. It is passed to them in their template.
     #[serde(rename = "place")]
     location: SourceLocation,
     /// The server version of the snapshot's data.

@@ -12,7 +12,7 @@ use regent_sys::fs;
 
 use super::{AdoptArgs, check_stop_flags, data_dir, mounts, old_server};
 
-/// In the root of a volume: collects the files that are being set aside, until all have moved.
+/// If the data directory is the root of a volume, its files move into this subdirectory. It is renamed once all have moved.
 const STAGING_DIR: &str = "before-regent.part";
 
 pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Result<()> {
