@@ -11,6 +11,7 @@ use regent_supervisor::protocol::{Hello, Rpc, RpcReply, StopMode};
 
 use crate::error::{EngineError, Fault, last_lines};
 use crate::host::Host;
+use crate::mysql_family::REGENT_ACCOUNT_PATTERN;
 use crate::traits::*;
 
 /// Generous, because a large database takes a while to start even after a clean shutdown.
@@ -70,5 +71,6 @@ async fn exit_cause(host: &dyn Host) -> String {
 }
 
 /// Lists Regent's accounts on a MySQL or MariaDB server.
-pub(crate) const REGENT_ACCOUNTS_SQL: &str = "SELECT CONCAT(QUOTE(user), '@', QUOTE(host)) AS name FROM mysql.user \
-    WHERE user = 'regent' OR user REGEXP '^regent_(check|clone|m[0-9]+(_async)?)$'";
+pub(crate) fn regent_accounts_sql() -> String {
+    format!("SELECT CONCAT(QUOTE(user), '@', QUOTE(host)) AS name FROM mysql.user WHERE user REGEXP '{REGENT_ACCOUNT_PATTERN}'")
+}

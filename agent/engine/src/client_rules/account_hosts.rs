@@ -6,6 +6,7 @@ use regent_access::Network;
 use regent_access::address_rules::{NameMatcher, Rule};
 
 use crate::EngineError;
+use crate::mysql_family::REGENT_ACCOUNT_PATTERN;
 use crate::mysql_family::session::{Call, PersistentConnection};
 
 #[must_use]
@@ -35,7 +36,7 @@ pub(crate) async fn read(
     // Sort roughly in the order in which the server matches accounts: the most specific host first.
     let sql = format!(
         "SELECT User AS name, Host AS host, {is_locked} AS is_locked, @@skip_name_resolve AS numeric_only FROM {table} \
-         WHERE Host <> 'localhost' AND User NOT REGEXP '^regent(_clone|_check|_m[0-9]+(_async)?)?$' \
+         WHERE Host <> 'localhost' AND User NOT REGEXP '{REGENT_ACCOUNT_PATTERN}' \
          ORDER BY Host IN ('%', ''), INSTR(Host, '%') > 0, INSTR(Host, '%') DESC, INSTR(Host, '/') > 0, User = '', User"
     );
     let rows = connection.lock(&call).await?.rows(&call, &sql).await?;

@@ -4,7 +4,7 @@ use regent_core::MemberId;
 use regent_supervisor::protocol::Rpc;
 
 use super::{Mariadb, accounts, sync};
-use crate::adoption::{REGENT_ACCOUNTS_SQL, SQL_TIMEOUT, stop, wait_until_up};
+use crate::adoption::{SQL_TIMEOUT, regent_accounts_sql, stop, wait_until_up};
 use crate::config::Secret;
 use crate::error::EngineError;
 use crate::host::Host;
@@ -58,7 +58,7 @@ impl Mariadb {
             let mut session = self.control(&call).await?;
             session.run(&call, "DROP DATABASE IF EXISTS regent").await?;
             let names: Vec<String> =
-                session.rows(&call, REGENT_ACCOUNTS_SQL).await?.iter().map(|row| row.text("name").to_owned()).collect();
+                session.rows(&call, &regent_accounts_sql()).await?.iter().map(|row| row.text("name").to_owned()).collect();
             // This drops the agent's account too, but its session survives.
             Ok(session.run(&call, &format!("RESET SLAVE ALL; DROP USER {}", names.join(", "))).await?)
         };

@@ -4,7 +4,7 @@ use regent_core::MemberId;
 use regent_supervisor::protocol::Rpc;
 
 use super::{Mysql, accounts};
-use crate::adoption::{REGENT_ACCOUNTS_SQL, SQL_TIMEOUT, stop, wait_until_up};
+use crate::adoption::{SQL_TIMEOUT, regent_accounts_sql, stop, wait_until_up};
 use crate::config::Secret;
 use crate::error::EngineError;
 use crate::host::Host;
@@ -54,7 +54,7 @@ impl Mysql {
             let mut session = self.unlogged.lock(&call).await?;
             session.run(&call, &format!("{ENABLE_WRITES}; DROP DATABASE IF EXISTS regent")).await?;
             let names: Vec<String> =
-                session.rows(&call, REGENT_ACCOUNTS_SQL).await?.iter().map(|row| row.text("name").to_owned()).collect();
+                session.rows(&call, &regent_accounts_sql()).await?.iter().map(|row| row.text("name").to_owned()).collect();
             // This drops the agent's account too, but its session survives.
             Ok(session.run(&call, &format!("RESET REPLICA ALL; DROP USER {}", names.join(", "))).await?)
         };
