@@ -18,18 +18,14 @@ const OTHER_SCRIPTS: &str = "deny install prepare programs retry scenario test t
     kube/inside kube/kube-proxy kube/lost-secret kube/many kube/network kube/node kube/node-init kube/test kube/token \
     kube/turn kube/up kube/volumes";
 
-static TABLE: LazyLock<Table> = LazyLock::new(table);
+static TABLE: LazyLock<Table> = LazyLock::new(|| Table::read(Path::new(table::PATH)).expect("read the table"));
 /// The cases that CI selects for each seed when no files have changed, indexed by seed.
 static PLANS: LazyLock<Vec<Vec<Case<'static>>>> = LazyLock::new(|| (0..SEEDS).map(|seed| plan(&TABLE, seed, &[])).collect());
-
-fn table() -> Table {
-    Table::read(Path::new(table::PATH)).expect("read the table")
-}
 
 /// The shell command of each scenario variant on each engine, split at spaces.
 fn commands() -> Vec<Vec<String>> {
     let words = |case: Case<'_>| case.row.run.replace("$ENGINE", case.engine.as_str()).split(' ').map(str::to_owned).collect();
-    table().cases().map(words).collect()
+    TABLE.cases().map(words).collect()
 }
 
 /// The files in a directory of `chaos/` that end in `suffix`, keyed by their name without the suffix.
@@ -59,19 +55,17 @@ fn every_ci_plan_fits_the_time_budget_and_runs_the_fault_suite_on_all_engines() 
 
 #[test]
 fn ci_plan_is_determined_by_the_seed() {
-    let table = table();
-    assert_eq!(plan(&table, 7, &[]), plan(&table, 7, &[]));
-    assert_ne!(plan(&table, 7, &[]), plan(&table, 8, &[]));
+    assert_eq!(plan(&TABLE, 7, &[]), plan(&TABLE, 7, &[]));
+    assert_ne!(plan(&TABLE, 7, &[]), plan(&TABLE, 8, &[]));
 }
 
 #[test]
 fn every_plan_tests_the_changed_code() {
-    let table = table();
     for (path, expected) in [("agent/proxy/src/lib.rs", "proxy"), ("chaos/data/test_dns.py", "dns-outage")] {
         for seed in 0..100 {
-            let plan = plan(&table, seed, &[path.to_owned()]);
+            let plan = plan(&TABLE, seed, &[path.to_owned()]);
             assert!(plan.iter().any(|case| case.row.name.contains(expected)), "seed {seed} ignores {path}");
-            assert!(total_seconds(&plan) <= table.budget_seconds);
+            assert!(total_seconds(&plan) <= TABLE.budget_seconds);
         }
     }
 }
@@ -79,17 +73,17 @@ fn every_plan_tests_the_changed_code() {
 #[test]
 fn path_rules_name_existing_files_and_scenarios() {
     let listing = std::process::Command::new("git").args(["ls-files", "--full-name", ":/"]).output().expect("run git");
-    let (table, tracked) = (table(), String::from_utf8_lossy(&listing.stdout));
-    for (part, names) in &table.paths {
+    let tracked = String::from_utf8_lossy(&listing.stdout);
+    for (part, names) in &TABLE.paths {
         assert!(tracked.contains(part), "no path contains {part}");
-        assert!(names.iter().all(|name| table.rows.iter().any(|row| row.is_named(name))), "unknown scenario in {names:?}");
+        assert!(names.iter().all(|name| TABLE.rows.iter().any(|row| row.is_named(name))), "unknown scenario in {names:?}");
     }
 }
 
 #[test]
 fn every_scenario_has_a_unique_name_an_engine_and_a_duration() {
     let mut names = BTreeSet::new();
-    for row in table().rows {
+    for row in &TABLE.rows {
         assert!(names.insert(row.name.clone()) && !row.engines.is_empty() && row.seconds > 0, "{row:?}");
     }
 }
