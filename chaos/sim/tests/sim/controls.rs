@@ -5,8 +5,17 @@ use regent_sim::{Control, Options, run};
 /// The rarest violations occur in one seed of a thousand.
 const MAX_SEEDS: u64 = 20_000;
 
+/// Where the search starts. A known seed saves most of the search for a rare violation, until the simulation changes.
+fn first_seed(control: Control) -> u64 {
+    match control {
+        Control::FloorDropped => 182,
+        Control::ProofSkipped => 1041,
+        _ => 1,
+    }
+}
+
 fn assert_detected(control: Control, invariants: &[&str]) {
-    let found = (1..=MAX_SEEDS).find_map(|seed| {
+    let found = (first_seed(control)..=MAX_SEEDS).find_map(|seed| {
         let options = Options { recovery_timeout: 0, ..Options::from_seed(seed).with_control(control) };
         run(options).violation.filter(|violation| invariants.contains(&violation.invariant))
     });
