@@ -1,4 +1,4 @@
-//! An agent's handle to Raft.
+//! An agent's handle to Raft. Proposals and peer calls are boxed, which keeps their many callers small and quick to compile.
 
 mod compaction;
 mod heartbeat;
@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::Linearizer;
@@ -288,12 +289,12 @@ impl Consensus {
     ///
     /// `Ok(Applied::Rejected(..))` is not an error: the state machine rejected the command.
     pub async fn propose(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
-        self.inner.proposer.propose_via_leader(command, timeout).await
+        self.inner.proposer.propose_via_leader(command, timeout).boxed().await
     }
 
     /// Proposes a command only if this agent is the leader. On return, [`Consensus::state`] shows the result.
     pub async fn propose_local(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
-        self.inner.proposer.propose_locally(command, timeout).await
+        self.inner.proposer.propose_locally(command, timeout).boxed().await
     }
 
     /// Confirms leadership with a majority, in a round that starts after the call. The state then contains everything committed
@@ -352,7 +353,7 @@ impl Consensus {
 
     /// Calls another agent; never waits longer than `timeout`.
     pub async fn call(&self, to: MemberId, request: PeerRequest, timeout: Duration) -> Result<PeerReply, CallError> {
-        self.inner.peers.call(to, &request, timeout).await
+        self.inner.peers.call(to, &request, timeout).boxed().await
     }
 
     /// Requests a copy of another agent's data directory. `timeout` applies only until the stream starts.

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::bail;
+use futures_util::FutureExt as _;
 use regent_archive::StoreSettings;
 use regent_core::Reason;
 use regent_node::config::Config;
@@ -51,7 +52,7 @@ pub(crate) fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow
     }
     regent_consensus::tls::install_provider();
     // Single-threaded, because a temporary server exits with the thread that started it.
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work.boxed_local())
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -35,7 +35,7 @@ pub(crate) fn open(directory: &Path) -> Arc<DnsCache> {
             dns.restore(name, host.addresses, resolved);
         }
     }
-    tokio::spawn(keep_saving(Arc::clone(&dns), path, saved));
+    crate::task::spawn(keep_saving(Arc::clone(&dns), path, saved));
     dns
 }
 

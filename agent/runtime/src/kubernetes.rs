@@ -50,7 +50,7 @@ impl KubernetesReporter {
             clock: regent_node::clock::now,
         };
         let publisher = Publisher::start(options, in_pod.service, &receiver, metrics, recorder.clone());
-        tokio::spawn(report_service_updates(publisher.published(), Arc::clone(shared)));
+        crate::task::spawn(report_service_updates(publisher.published(), Arc::clone(shared)));
         Ok(Self {
             role,
             published: publisher.published(),

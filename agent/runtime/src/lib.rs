@@ -19,6 +19,7 @@ mod server;
 mod shared;
 mod shutdown;
 mod standby;
+mod task;
 mod tick;
 
 pub use event_loop::start::run;

@@ -79,9 +79,9 @@ impl Standby {
         let (shared, engine, is_site) = (Arc::clone(shared), Arc::clone(engine), external.site.is_some());
         let this =
             Arc::new(Self { shared, engine, source: RwLock::default(), started_ms: wall_ms(), fence_lock: Mutex::default() });
-        tokio::spawn(Arc::clone(&this).run());
+        crate::task::spawn(Arc::clone(&this).run());
         if is_site {
-            tokio::spawn(Arc::clone(&this).track_site_servers());
+            crate::task::spawn(Arc::clone(&this).track_site_servers());
         }
         Some(this)
     }

@@ -9,7 +9,6 @@ use regent_core::replies::ErrorReply;
 use regent_core::serving::Serving;
 use regent_core::view::ClusterView;
 use rustls::pki_types::ServerName;
-use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -56,7 +55,7 @@ pub(crate) async fn detailed_view(host: IpAddr, port: u16, trust: &Trust, tokens
 /// Adds the `serving` field (whether a write would succeed) to a `GET /cluster` reply of an older agent, which lacks it.
 pub(crate) fn with_serving(mut reply: Value) -> Value {
     if reply.get("serving").is_none()
-        && let Ok(view) = ClusterView::deserialize(&reply)
+        && let Ok(view) = serde_json::from_value::<ClusterView>(reply.clone())
         && let Some(fields) = reply.as_object_mut()
     {
         fields.insert("serving".to_owned(), serde_json::json!(Serving::of(&view)));

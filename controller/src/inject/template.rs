@@ -1,7 +1,6 @@
 //! Builds the first pod of a StatefulSet as Kubernetes would, so that a refusal is known before a running pod is stopped.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use crate::names;
@@ -10,7 +9,7 @@ use crate::names;
 pub fn first_pod(set: &Value) -> Value {
     let name = set["metadata"]["name"].as_str().unwrap_or("set");
     let mut pod = set["spec"]["template"].clone();
-    if Option::<PodTemplateSpec>::deserialize(&pod).is_err() {
+    if serde_json::from_value::<Option<PodTemplateSpec>>(pod.clone()).is_err() {
         // Return a malformed template unchanged, because writing into it could panic. Injection then refuses it as unreadable.
         return pod;
     }

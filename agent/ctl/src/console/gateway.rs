@@ -9,7 +9,6 @@ use hyper::{Method, StatusCode};
 use regent_access::{Identity, Role};
 use regent_core::serving::Serving;
 use regent_core::view::ClusterView;
-use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -72,7 +71,9 @@ impl Gateway {
         let (status, mut reply) = timeout(STATUS_TIMEOUT, reply)
             .await
             .map_err(|_| Failure::Unreachable(format!("{address}: no answer within {STATUS_TIMEOUT:?}")))??;
-        let Some(view) = ClusterView::deserialize(&reply).ok().filter(|_| reply.is_object()) else { return Ok((status, reply)) };
+        let Some(view) = serde_json::from_value::<ClusterView>(reply.clone()).ok().filter(|_| reply.is_object()) else {
+            return Ok((status, reply));
+        };
         // Compute `serving` here, because older agents do not send it.
         reply["serving"] = serde_json::json!(Serving::of(&view));
         // Update the addresses only from a member that has a leader, because others may have a stale membership.

@@ -25,6 +25,7 @@ use std::time::Instant;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use data_dir::DataDirFacts;
+use futures_util::FutureExt as _;
 use journal::{Journal, Step};
 use old_server::OldServer;
 use regent_core::{EngineKind, MemberId, Reason};
@@ -136,7 +137,7 @@ pub fn overridden_settings(config: &Config) -> Vec<String> {
 
 /// Runs on this thread, because a temporary server's supervisor exits with the thread that started it.
 fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work.boxed_local())
 }
 
 /// Inspects the old server, prints the report and starts the journal. Returns `None` for a dry run.

@@ -21,7 +21,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Runs the handoff on SIGUSR1.
 pub(crate) fn on_signal(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>) {
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         let Ok(mut signals) = signal(SignalKind::user_defined1()) else { return };
         while signals.recv().await.is_some() {
             match prepare(&shared, &*engine).await {

@@ -22,7 +22,7 @@ pub(crate) fn on_settings_change(shared: &Arc<Shared>, before: &Settings, after:
 /// Compacts the Raft log, which removes the entries that older agents cannot read.
 pub(crate) fn compact_log(shared: &Arc<Shared>) {
     let shared = Arc::clone(shared);
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         match shared.consensus().compact_log(SNAPSHOT_TIMEOUT).await {
             Ok(()) => tracing::info!("The Raft log is readable by older agents again"),
             Err(error) => {

@@ -58,7 +58,7 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, stat
     wal.set_cdc_enabled(state.borrow().settings.change_data_capture);
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
     let mut manager = CdcManager { shared, engine, state, previous_step: Step::Done, last_attempt: None, attempts: 0 };
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         loop {
             tick::sleep(POLL_INTERVAL).await;
             manager.poll().await;

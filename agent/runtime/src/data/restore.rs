@@ -295,7 +295,7 @@ fn discard_copy(shared: &Shared) {
 
 fn spawn(preflight: Preflight, job: RestoreJob) {
     let shared = Arc::clone(&preflight.shared);
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         let id = job.id;
         let result = run_job(&preflight, job).await;
         let Some(job) = RestoreJob::read(&shared.agent_dir).filter(|job| job.id == id && !job.finished) else { return };

@@ -99,7 +99,7 @@ pub(crate) async fn handle(shared: &Arc<Shared>, cluster: &ClusterView, request:
     let mut owner = shared.snapshot_barrier.owner.lock().await;
     *owner = MarkerOwner { seq: owner.seq + 1, id: request.id.clone() };
     writer.write(shared).await.map_err(ActError::Unavailable)?;
-    tokio::spawn(writer.run(Arc::clone(shared), owner.seq));
+    crate::task::spawn(writer.run(Arc::clone(shared), owner.seq));
     Ok(json!({ "result": format!("the volume is marked for {} s: take the snapshot now", CONFIRM_TIMEOUT.as_secs()) }))
 }
 

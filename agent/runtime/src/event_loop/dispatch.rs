@@ -67,7 +67,7 @@ impl Runtime {
         if !self.member.expects_shutdown() {
             self.member.expect_shutdown();
             let preflight = Preflight { shared: Arc::clone(&self.shared), engine: self.engine.clone() };
-            tokio::spawn(crate::shutdown::leave(preflight, self.config.switchover_timeout()));
+            crate::task::spawn(crate::shutdown::leave(preflight, self.config.switchover_timeout()));
         }
     }
 

@@ -207,7 +207,7 @@ impl Runtime {
 
 /// Spawns `task` in the current span, so that its log lines are attributed to the failover.
 fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    tokio::spawn(task.in_current_span());
+    crate::task::spawn(task.in_current_span());
 }
 
 /// Logs and returns a proposal's outcome. `None` means that it is unknown.

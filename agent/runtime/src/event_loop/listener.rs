@@ -45,7 +45,7 @@ pub(crate) fn connect(
     let socket: PathBuf = config.supervisor.as_ref().map(|supervisor| supervisor.socket.clone()).unwrap_or_default();
     let (link, mut events) = SupervisorLink::connect(&socket);
     let (reporter, mut progress) = (Arc::clone(shared), link.progress_of_jobs());
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         while progress.changed().await.is_ok() {
             let update = progress.borrow_and_update().clone();
             tracing::info!(percent = update.share * 100.0, what = update.what, "Copying");
@@ -64,7 +64,7 @@ pub(crate) fn connect(
         server_ports: config.server_ports(),
         mount_guard: MountGuard::new(config, shared),
     };
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         let mut is_connected = false;
         loop {
             // Check the mount concurrently, so that it never delays the supervisor's handshake while a lease may be running out.
@@ -97,7 +97,7 @@ impl Listener {
                     departure.begin();
                 }
                 let (shared, delay) = (Arc::clone(&self.shared), self.stop_delay);
-                tokio::spawn(async move {
+                crate::task::spawn(async move {
                     sleep(delay).await;
                     shared.send(Event::Stop).await;
                 });

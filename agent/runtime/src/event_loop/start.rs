@@ -104,7 +104,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     // In a pod, a removed member joins again as a new one, because the StatefulSet determines the membership.
     joining::maintain_membership(&config, &membership, &shared, in_pod.is_some());
     members::start(&shared);
-    tokio::spawn(crate::builds::watch(Arc::clone(&shared)));
+    crate::task::spawn(crate::builds::watch(Arc::clone(&shared)));
     if !config.witness {
         listener::connect(&config, &shared, engine.clone(), departure.clone())?;
     }
@@ -116,8 +116,8 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
         passwords::start(&shared, engine, state_rx.clone());
         crate::security::user_accounts::start(&shared, engine, &config);
         crate::data::snapshot_barrier::init(&shared, engine);
-        tokio::spawn(crate::server::reachability::watch(Arc::clone(&shared)));
-        tokio::spawn(crate::server::errant::watch(Arc::clone(&shared), Arc::clone(engine)));
+        crate::task::spawn(crate::server::reachability::watch(Arc::clone(&shared)));
+        crate::task::spawn(crate::server::errant::watch(Arc::clone(&shared), Arc::clone(engine)));
         cdc::start(&shared, engine, state_rx.clone());
         if let Some(source) = config.move_in.as_ref().filter(|source| source.logical) {
             crate::standby::logical::spawn(&shared, engine, source);
@@ -130,7 +130,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
         Prober { shared: Arc::clone(&shared), engine: Arc::clone(engine), state: state_rx }.start();
     }
     if config.is_backup_host() {
-        tokio::spawn(replication_tls::watch_peers(Arc::clone(&shared)));
+        crate::task::spawn(replication_tls::watch_peers(Arc::clone(&shared)));
     }
     let backend = Arc::new(ApiBridge::new(AgentBackend::new(&config, Arc::clone(&shared), engine.clone(), logs)));
     let journal = Journal::start(&config, &shared).context("cannot start the journal's thread")?;
@@ -142,7 +142,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
         backend::serve(&config, certificates, backend, api_metrics, Some(diagnostics), Some(proxies))?
     };
     certificate::watch(membership.tls.clone());
-    tokio::spawn(disk_reserve::maintain(config.directory.clone()));
+    crate::task::spawn(disk_reserve::maintain(config.directory.clone()));
     watch_signals(&shared, departure.as_ref(), engine.as_ref());
     if let Some(engine) = &engine {
         agent_handoff::on_signal(&shared, engine);
@@ -162,7 +162,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     );
     let outage = super::outage::OutageLog::open(&config.directory, &mut member);
     let (dead_man_tx, requests) = mpsc::channel(64);
-    tokio::spawn(super::execute::drive_dead_man_switch(Arc::clone(&shared), requests));
+    crate::task::spawn(super::execute::drive_dead_man_switch(Arc::clone(&shared), requests));
     let kube = in_pod.map(|in_pod| KubernetesReporter::start(in_pod, &shared, &config.directory, &registry)).transpose()?;
     let runtime = Runtime {
         shared: Arc::clone(&shared),
@@ -350,7 +350,7 @@ async fn start_consensus(
 fn watch_raft_failure(consensus: &Consensus, shared: &Arc<Shared>) {
     let mut failure = consensus.failure();
     let shared = Arc::clone(shared);
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         while failure.changed().await.is_ok() {
             let reason = failure.borrow().clone();
             if let Some(reason) = reason {
@@ -373,7 +373,7 @@ pub(crate) async fn fence_and_exit(shared: &Shared, reason: &str) -> ! {
 fn spawn_record_writer(file: RecordFile, shared: &Arc<Shared>, record: Record) -> watch::Sender<(u64, Record)> {
     let (sender, mut receiver) = watch::channel((0, record));
     let shared = Arc::clone(shared);
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         while receiver.changed().await.is_ok() {
             let (seq, record) = receiver.borrow_and_update().clone();
             let file = file.clone();
@@ -394,7 +394,7 @@ fn watch_signals(shared: &Arc<Shared>, departure: Option<&Arc<Departure>>, engin
     use tokio::signal::unix::{SignalKind, signal};
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let (shared, departure, engine) = (Arc::clone(shared), departure.cloned(), engine.cloned());
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let Ok(mut signals) = signal(kind) else { return };
             while signals.recv().await.is_some() {
                 if let Some(departure) = &departure {

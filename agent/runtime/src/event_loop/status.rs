@@ -265,7 +265,7 @@ impl Runtime {
         self.leader_view_fetched_at = Some(now);
         let Some(leader) = self.leadership.borrow().leader.filter(|leader| *leader != self.shared.me) else { return };
         let shared = Arc::clone(&self.shared);
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             if let Some(view) = shared.leader_view(leader, FETCH_INTERVAL * 3, Some).await {
                 shared.send(Event::LeaderView(Box::new(view))).await;
             }

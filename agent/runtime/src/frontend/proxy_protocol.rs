@@ -32,7 +32,7 @@ pub(crate) fn start(
         return;
     }
     let engine = Arc::clone(engine);
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         let mut known = BTreeSet::new();
         loop {
             let servers = server_addresses(&state.borrow());

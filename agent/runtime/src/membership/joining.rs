@@ -257,7 +257,7 @@ impl JoinRound {
 pub(crate) fn maintain_membership(config: &Arc<Config>, membership: &Membership, shared: &Arc<Shared>, rejoins: bool) {
     let (config, shared) = (Arc::clone(config), Arc::clone(shared));
     let (tls, directory_id) = (membership.tls.clone(), membership.directory_id);
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         let client = JoinClient { config: &config, tls, id: Some(shared.me), directory_id };
         let started = Instant::now();
         loop {

@@ -81,7 +81,7 @@ impl Departure {
     pub(crate) fn begin(self: &Arc<Self>) {
         self.is_terminating.store(true, Ordering::Relaxed);
         let departure = Arc::clone(self);
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let done = departure.done.get_or_init(|| async {
                 tokio::join!(departure.leave_if_scaled_down(), departure.wait_for_rerouting());
             });

@@ -184,7 +184,7 @@ pub(crate) async fn mark_for_removal(shared: &Shared, member: MemberId, force: b
 /// Spawns the task that reconciles Raft's membership with the replicated state while this agent is the leader.
 pub(crate) fn start(shared: &Arc<Shared>) {
     let shared = Arc::clone(shared);
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         let (mut state, mut leadership) = (shared.consensus().state(), shared.consensus().leadership());
         let mut inactive_voters = InactiveVoters::default();
         loop {

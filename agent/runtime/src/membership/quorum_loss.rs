@@ -65,7 +65,7 @@ impl LostMembers {
             return Err(error).with_context(|| format!("cannot write {}", path.display()));
         }
         let shared = Arc::clone(shared);
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             sleep(EXIT_DELAY).await;
             let reason = "the other members were declared lost: the next start continues without them";
             if shared.serving.load(Ordering::Relaxed) {

@@ -15,7 +15,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Reloads `tls` when its files change. A partly replaced, inconsistent set of files is ignored.
 pub(crate) fn watch(tls: Tls) {
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         let files = tls.files();
         let (mut loaded, mut loaded_at) = (read_files(&files).await, Instant::now());
         let mut last_error = String::new();

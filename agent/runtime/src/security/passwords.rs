@@ -64,7 +64,7 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, stat
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
     let mut rotation =
         Rotation { shared, engine, state, was_primary: false, needs_cleanup: false, rotated: false, restarted_at: None };
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         loop {
             tick::sleep(POLL_INTERVAL).await;
             let text = rotation.poll().await.unwrap_or_else(|error| pending_message(&format!("are not in force yet: {error}")));

@@ -304,7 +304,7 @@ impl TlsManager {
     }
 
     pub(crate) fn start(mut self) {
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             loop {
                 tick::sleep(if self.is_settled() { IDLE_TICK } else { BUSY_TICK }).await;
                 self.poll_peers().await;

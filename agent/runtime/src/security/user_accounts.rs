@@ -36,7 +36,7 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, conf
     let _once = shared.accounts.password_files.set(password_files(config));
     let _once = shared.accounts.engine.set(Arc::clone(engine));
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         // `next_expiry` is 0 if it must be queried.
         let (mut next_expiry, mut warned) = (0, false);
         loop {

@@ -70,7 +70,7 @@ pub(crate) async fn fetch(
         shared.consensus().fetch_clone(donor, Duration::from_secs(10)).await.map_err(|failure| error(failure.to_string()))?;
     fs::create_fifo(&fifo).map_err(|failure| error(format!("cannot create {}: {failure}", fifo.display())))?;
     let path = fifo.clone();
-    let task = tokio::spawn(async move {
+    let task = crate::task::spawn(async move {
         let pumped: io::Result<()> = async {
             let mut sender = open_sender(&path).await?;
             loop {
@@ -116,7 +116,7 @@ pub(crate) async fn serve_clone(
         return Err(format!("the server cannot serve a clone now, try again later: {error}"));
     }
     tracing::info!(to = %shared.name_of(to), "Streaming a clone to a member");
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         let reader = read_fifo(&fifo, sender.clone());
         let job = async { shared.host().call_supervisor(Rpc::Run(job), CLONE_TIMEOUT).await };
         let (read, done) = tokio::join!(reader, job);

@@ -182,7 +182,7 @@ impl Executor {
     fn mark_data_dir(&self) {
         let Some(cluster) = self.established_cluster_id() else { return };
         let shared = Arc::clone(&self.shared);
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             for _ in 0..MARK_DIR_ATTEMPTS {
                 let rpc = Rpc::Claim { cluster: cluster.clone(), proven: true };
                 match shared.host().call_supervisor(rpc, TIMEOUT).await {

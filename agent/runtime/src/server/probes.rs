@@ -66,20 +66,20 @@ pub(crate) struct Prober {
 impl Prober {
     /// Starts all probe loops. They run until the agent exits.
     pub(crate) fn start(self) {
-        tokio::spawn(self.clone().probe_status());
-        tokio::spawn(self.clone().probe_connect_or_write(ProbeKind::Connect));
-        tokio::spawn(self.clone().probe_connect_or_write(ProbeKind::Write));
-        tokio::spawn(self.clone().probe_disk());
-        tokio::spawn(self.clone().check_databases());
-        tokio::spawn(self.clone().maintain_log_retention());
-        tokio::spawn(self.clone().apply_client_rules());
-        tokio::spawn(self.clone().poll_counters());
-        tokio::spawn(self.clone().reap_dead_clients());
-        tokio::spawn(self.clone().watch_scheduled_events());
-        tokio::spawn(self.clone().watch_saturation());
-        tokio::spawn(self.clone().throttle_commits());
-        tokio::spawn(self.clone().drain());
-        tokio::spawn(self.poll_replicas());
+        crate::task::spawn(self.clone().probe_status());
+        crate::task::spawn(self.clone().probe_connect_or_write(ProbeKind::Connect));
+        crate::task::spawn(self.clone().probe_connect_or_write(ProbeKind::Write));
+        crate::task::spawn(self.clone().probe_disk());
+        crate::task::spawn(self.clone().check_databases());
+        crate::task::spawn(self.clone().maintain_log_retention());
+        crate::task::spawn(self.clone().apply_client_rules());
+        crate::task::spawn(self.clone().poll_counters());
+        crate::task::spawn(self.clone().reap_dead_clients());
+        crate::task::spawn(self.clone().watch_scheduled_events());
+        crate::task::spawn(self.clone().watch_saturation());
+        crate::task::spawn(self.clone().throttle_commits());
+        crate::task::spawn(self.clone().drain());
+        crate::task::spawn(self.poll_replicas());
     }
 
     /// The deadline of a probe, extended while the server is saturated.

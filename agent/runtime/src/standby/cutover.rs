@@ -103,7 +103,7 @@ impl Standby {
         let announce = self.announcement(&state, epoch, writable);
         for peer in state.members.keys().copied().filter(|peer| *peer != self.shared.me) {
             let (shared, request) = (Arc::clone(&self.shared), PeerRequest::Announce(announce.clone()));
-            tokio::spawn(async move {
+            crate::task::spawn(async move {
                 let _ignored = shared.consensus().call(peer, request, QUORUM_TIMEOUT).await;
             });
         }

@@ -46,7 +46,7 @@ pub(crate) fn spawn(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, move
     };
     let _first = shared.migration.migration.set(Mutex::new(Migration::new(engine, source)));
     let shared = Arc::clone(shared);
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         loop {
             wait_for_serving(&shared, true).await;
             tokio::select! {

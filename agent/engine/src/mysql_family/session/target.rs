@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::BoxFuture;
 use regent_core::{EngineKind, MemberId};
 use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlConnection, MySqlSslMode};
@@ -144,9 +145,10 @@ impl Target {
         })
     }
 
-    async fn open(&self, call: &Call) -> Result<MySqlConnection, SqlError> {
-        let open = |password: String| async move { self.open_with(&password, call).await };
-        self.password.try_all(open, |refused: &SqlError| refused.error.fault == Fault::Denied).await
+    /// Boxed, because the future of almost every engine call would otherwise contain this large one.
+    fn open<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<MySqlConnection, SqlError>> {
+        let open = move |password: String| async move { self.open_with(&password, call).await };
+        Box::pin(self.password.try_all(open, |refused: &SqlError| refused.error.fault == Fault::Denied))
     }
 
     async fn open_with(&self, password: &str, call: &Call) -> Result<MySqlConnection, SqlError> {

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use futures_util::future::BoxFuture;
 use regent_core::{EngineKind, MemberId};
 use regent_supervisor::protocol::FileContent;
 use sqlx::ConnectOptions as _;
@@ -193,8 +194,9 @@ impl Target {
         directory.join(format!(".s.PGSQL.{}", self.port)).exists().then(|| directory.clone())
     }
 
-    pub(super) async fn open(&self, call: &Call) -> Result<PgConnection, EngineError> {
-        let open = |password: String| async move {
+    /// Boxed, because the future of almost every engine call would otherwise contain this large one.
+    pub(super) fn open<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<PgConnection, EngineError>> {
+        let open = move |password: String| async move {
             match self.open_with(&password, call).await {
                 // `transaction_timeout` expired before the session could disable it. That proves that the server has this
                 // parameter, so retry with it disabled in the startup options.
@@ -204,7 +206,7 @@ impl Target {
                 opened => opened,
             }
         };
-        self.password.try_all(open, |refused: &EngineError| refused.fault == Fault::Denied).await
+        Box::pin(self.password.try_all(open, |refused: &EngineError| refused.fault == Fault::Denied))
     }
 
     async fn open_with(&self, password: &str, call: &Call) -> Result<PgConnection, EngineError> {

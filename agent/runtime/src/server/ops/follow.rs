@@ -98,7 +98,7 @@ impl Executor {
     fn remove_old_data(&self) {
         if self.shared.take_old_data_flag() {
             let shared = Arc::clone(&self.shared);
-            tokio::spawn(async move {
+            crate::task::spawn(async move {
                 if let Err(error) = shared.host().call_supervisor(Rpc::Run(Job::RemoveOld), REMOVE_TIMEOUT).await {
                     tracing::warn!(%error, "The replaced data directory was not removed");
                 }

@@ -60,7 +60,7 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, state: wa
     let file = ProgressFile::new(&shared.agent_dir);
     let (progress, shared, saved_at) = (file.read(), Arc::clone(shared), Instant::now());
     let driver = Driver { shared, verifier, state, file, progress, saved_at, server_restarted: true };
-    tokio::spawn(driver.run());
+    crate::task::spawn(driver.run());
 }
 
 impl Driver {

@@ -26,7 +26,7 @@ pub(crate) async fn cut_over(shared: &Arc<Shared>, lost: bool, dry_run: bool) ->
         return Err(ActError::Unavailable("this member is not the primary: send the request to the primary".to_owned()));
     }
     let shared = Arc::clone(shared);
-    let task = tokio::spawn(async move {
+    let task = crate::task::spawn(async move {
         let busy =
             || ActError::Conflict(shared.migration.warning().unwrap_or_else(|| "the migration has only just started".to_owned()));
         let migration = shared.migration.migration.get().ok_or_else(busy)?;
