@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn token_matches_but_its_stored_hash_does_not() {
+    fn token_is_accepted_but_its_stored_hash_is_not_accepted_as_a_token() {
         let line = NamedToken::new("dba", Role::Operate, "secret").unwrap();
         let parsed = NamedToken::parse_all(&format!("\u{feff}# on call\r\n{line}\r\n")).unwrap().remove(0);
         assert_eq!((parsed.matches("secret"), parsed.matches(&line.sha256), parsed.identity.role), (true, false, Role::Operate));

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mapped_addresses_count_as_ipv4() {
+    fn ipv4_mapped_ipv6_addresses_count_as_ipv4() {
         for (network, client, admitted) in [
             ("10.1.0.0/16", "::ffff:10.1.2.3", true),
             ("::ffff:10.1.0.0/112", "10.1.2.3", true),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_networks_are_rejected() {
+    fn malformed_or_ambiguous_cidr_ranges_are_rejected() {
         for text in ["", "db1", "10.1.2.3/8", "10.0.0.0/33", "010.0.0.0/8", "10.1/16", "10.0.0.0/", "::ffff:10.0.0.0/8"] {
             assert!(text.parse::<Network>().is_err(), "{text}");
         }

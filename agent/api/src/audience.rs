@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unlisted_field_is_withheld_and_keeps_its_type() {
+    fn field_not_listed_as_public_is_redacted_and_keeps_its_json_type() {
         let reply = |text| json!({ "name": "a\"\n", "new": [text, "", 1, null, { "name": text }], "scope": "shop" });
         assert_eq!(public("/cluster", &reply("se\"cret")), reply(WITHHELD));
     }
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_under_numeric_keys_are_public() {
+    fn replication_positions_keyed_by_epoch_are_not_redacted() {
         let epoch_starts = BTreeMap::from([("held", BTreeMap::from([(7, json!({ "mariadb": "0-1-5" }))]))]);
         assert_eq!(public("/site", &epoch_starts), json!(epoch_starts));
     }

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_needs_no_token() {
+    async fn client_with_a_certificate_needs_no_token() {
         let auth = Authenticator::new(None, true);
         assert!(
             auth.authenticate(Peer { certificate: Some("client".to_owned()), ..Peer::default() }, &HeaderMap::new())

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledge_changes_only_when_set_explicitly() {
+    fn acknowledge_setting_changes_only_when_set_explicitly() {
         let disk = Settings::default();
         let acknowledge = |body: Value, current: &Settings, engine, merge| {
             to_json(&apply(body, current, engine, merge).expect("valid settings"))["acknowledge"].clone()

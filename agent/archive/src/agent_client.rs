@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn error_status_is_reported() {
+    async fn http_error_names_the_request_and_the_status_code() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let agent = Agent::at(&listener.local_addr().unwrap().to_string()).unwrap();
         tokio::spawn(async move {

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn recent_or_open_log_file_is_retained_whole() {
+    fn all_chunks_of_a_recent_or_open_log_file_are_retained() {
         assert_eq!(first_kept(&[(1, 0), (2, 0), (3, 1), (100, 2)], false), 2);
         assert_eq!([true, false].map(|is_archiving| first_kept(&[(1, 0), (2, 0), (3, 1)], is_archiving)), [2, 4]);
     }
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn old_backups_and_unfinished_uploads_expire_but_names_not_from_regent_do_not() {
+    fn old_backups_and_unfinished_uploads_expire_but_objects_not_named_by_regent_are_kept() {
         let base = |second| {
             let manifest = Manifest::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql), timestamp(second));
             BaseBackup { id: BaseId::new(timestamp(second), 1), manifest, verified: None }

@@ -420,7 +420,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_sort_chronologically_and_round_trip() {
+    fn ids_in_object_names_sort_chronologically_and_round_trip() {
         let (old, new) = (EpochId { generation: 0, epoch: Epoch(9) }, EpochId { generation: 0, epoch: Epoch(10) });
         assert!(old.to_string() < new.to_string());
         assert_eq!(new.to_string().parse(), Ok(new));

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn recently_cloned_primary_keeps_transactions_of_older_primaries() {
+    fn transactions_of_older_primaries_survive_failover_to_a_recently_cloned_member() {
         let start = mariadb_position("0-2-115");
         let gtid = |server, sequence| Gtid::Mariadb { domain: 0, server, sequence };
         assert!(survived(&gtid(1, 90), &start) && survived(&gtid(2, 115), &start) && !survived(&gtid(2, 116), &start));

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn undone_restore_is_selected_only_by_id() {
+    fn backup_history_of_an_undone_restore_is_selected_only_by_id() {
         // Restored at 100, undone at 200. The first backup of the restored data is newer than all others.
         let histories = [(OWN_CLUSTER_ID, 0, (0, 300)), (OWN_CLUSTER_ID, 1, (110, 200))];
         for current in [Some(0), None] {
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn latest_never_falls_back_to_a_history_that_a_restore_replaced() {
+    fn restore_to_latest_never_uses_a_backup_history_that_an_earlier_restore_replaced() {
         let selector = HistorySelector::Own(OWN_CLUSTER_ID.to_owned(), Some(1));
         let before = [(OWN_CLUSTER_ID, 0, (0, 100))];
         assert!(

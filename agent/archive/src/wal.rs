@@ -304,7 +304,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn scan_stops_before_a_rejected_commit() {
+    fn scan_stops_before_a_commit_that_the_callback_rejects() {
         let log = sample_wal(700..720, 500);
         let (mut scanner, mut from) = (Scanner::new(SEGMENT, 0), 0);
         let limit = Timestamp::from_second(PG_EPOCH_S + 710).expect("a valid timestamp");

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn write_time_overrides_the_session_timestamp() {
+    fn sampled_write_time_overrides_the_session_timestamp_of_a_transaction() {
         let window = |from, at: i64| Window { from, to: from + 100, after: at * 1_000_000, before: at * 1_000_000 + 10_000 };
         let mut bounds = TargetBounds::new(second(50));
         bounds.add_windows((0, 1000), &[window(0, 49), window(100, 51)]);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_time_decides_in_all_windows_that_overlap_the_target() {
+    fn commit_time_is_used_when_sampled_write_time_ranges_overlap_the_recovery_target() {
         let window = |from, after, before| Window { from, to: from + 100, after, before };
         let mut bounds = TargetBounds::new(second(50));
         bounds.add_windows((0, 0), &[window(0, 49_989_000, 50_005_000), window(100, 49_999_000, 50_015_000)]);

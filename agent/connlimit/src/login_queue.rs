@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn overdue_holder_is_evicted_only_for_a_waiter() {
+    fn overdue_login_loses_its_slot_only_if_another_client_is_waiting() {
         let mut queue = LoginQueue::new(2);
         let (slow, _) = queue.enqueue(v4(1), "slow");
         let (quick, _) = queue.enqueue(v4(1), "quick");
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn no_eligible_waiter_remains_after_random_operations() {
+    fn random_operations_never_leave_a_client_waiting_for_a_slot_it_could_take() {
         for seed in 1..200_u64 {
             let (mut queue, mut rng) = (LoginQueue::new(4), seed);
             let mut draw = |below: u64| {

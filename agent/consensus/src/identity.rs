@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_directory_keeps_its_identity_and_refuses_another_member_or_cluster() {
+    async fn raft_directory_keeps_its_identity_and_refuses_another_member_or_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let first = open(dir.path(), 1, "shop").await.unwrap();
         let nonce = first.identity().nonce;
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_directory_without_its_log_is_refused() {
+    async fn raft_directory_without_its_log_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         open(dir.path(), 1, "shop").await.unwrap().disk().close();
         fs::remove_file(dir.path().join(LOG_FILE)).unwrap();
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn directory_keeps_its_nonce_and_accepts_a_new_id_until_admission() {
+    async fn raft_directory_keeps_its_nonce_and_may_change_member_id_until_the_member_is_admitted() {
         let dir = tempfile::tempdir().unwrap();
         let new = DirStatus::of(dir.path()).unwrap();
         assert_eq!((DirStatus::of(dir.path()).unwrap(), &new.taken), (new.clone(), &None));

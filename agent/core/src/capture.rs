@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn consumers_wait_for_as_many_replicas_as_commits_do() {
+    fn cdc_consumers_wait_for_as_many_replicas_as_commits_do() {
         let all = [m(2), m(3), m(4)];
         let at = |member, mib: u64| (m(member), Lsn(mib << 20));
         assert_eq!(awaited_replicas(1, &[], &[at(2, 100), at(3, 101)], &all), [m(3)]);

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn holder_counts_lease_from_sending_the_request() {
+    fn holder_measures_the_lease_from_the_time_it_sent_the_request() {
         let mut holder = Holder::default();
         let request = holder.request(clocks_at(0));
         let deadline = holder.granted(request, Epoch(1), LEASE).expect("a pending request");
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_answer_to_an_older_request_is_dropped() {
+    fn late_grant_for_an_older_lease_request_is_ignored() {
         let mut holder = Holder::default();
         let (first, second) = (holder.request(clocks_at(0)), holder.request(clocks_at(500)));
         assert!(holder.granted(second, Epoch(1), LEASE).is_some());
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn another_supervisor_waits_until_the_old_lease_expires() {
+    fn lease_is_granted_to_another_supervisor_only_after_the_old_lease_expires() {
         let mut grantor = Grantor::new(clocks_at(0));
         grantor.remember(Epoch(1), Nonce(7), LEASE, clocks_at(100));
         assert!(!grantor.may_grant(Epoch(1), Nonce(8), clocks_at(3000)));

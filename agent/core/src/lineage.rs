@@ -112,7 +112,7 @@ mod tests {
     use crate::ids::MemberId;
 
     #[test]
-    fn remote_restore_is_distinguished_from_failover_and_stale_status() {
+    fn restore_of_the_remote_cluster_is_distinguished_from_failover_and_stale_status() {
         let lineage = |cluster: &str, life, epoch, served| Lineage {
             cluster: cluster.to_owned(),
             life,

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn proxy_role_is_outside_the_role_hierarchy() {
+    fn proxy_endpoints_need_the_proxy_or_admin_role_and_proxy_role_inherits_no_access() {
         for path in proxy::PATHS {
             assert_eq!(allowed(&Method::POST, path, true), [Role::Admin, Role::Proxy]);
             assert!(allowed(&Method::POST, path, false).is_empty());

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_reset_on_restart_and_gauges_vanish_when_unreachable() {
+    fn counters_reset_on_server_restart_and_gauges_are_omitted_while_it_is_unreachable() {
         let metrics = DatabaseMetrics::register(&Registry::new()).expect("registered");
         let sample = |transactions: u64| ServerCounters {
             connections: Some(3),

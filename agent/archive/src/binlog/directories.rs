@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn literals_identifiers_and_routines_are_unchanged() {
+    fn directory_keywords_in_literals_identifiers_and_routines_are_unchanged() {
         for sql in [
             "CREATE TABLE t (i int, INDEX directory (i)) COMMENT 'it\\'s DATA DIRECTORY \"/a\"'",
             "CREATE PROCEDURE p() CREATE TABLE t (i int) DATA DIRECTORY '/a'",

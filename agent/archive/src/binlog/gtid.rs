@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mariadb_gtid_after_a_sequence_gap_does_not_follow() {
+    fn mariadb_gtid_after_a_sequence_gap_is_not_contiguous_with_the_stored_position() {
         let stored: Position = Position::Mariadb("0-1-90".parse().expect("GTIDs"));
         let next = |sequence| Gtid::Mariadb { domain: 0, server: 2, sequence };
         assert!(next(91).follows(&stored) && !next(101).follows(&stored));

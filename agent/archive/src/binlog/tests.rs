@@ -60,7 +60,7 @@ fn out_of_range_gtid_is_reported_as_damage() {
 }
 
 #[test]
-fn scan_stops_before_a_rejected_transaction() {
+fn scan_stops_before_a_transaction_that_the_callback_rejects() {
     let log = sample_binlog();
     let mut scanner = Scanner::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql));
     let acknowledged = position("1-7");

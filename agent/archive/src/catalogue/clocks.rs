@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn only_times_on_both_primaries_clocks_are_ambiguous() {
+    fn target_time_is_ambiguous_only_where_clocks_of_old_and_new_primary_overlap() {
         let [one, two] = [1, 2].map(|epoch| EpochId { generation: 0, epoch: Epoch(epoch) });
         let pieces = [
             (one, vec![piece(one, 1, 590), piece(one, 2, 600)]),
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_reset_is_reported_and_a_large_one_refuses_the_target() {
+    fn target_time_in_a_backward_clock_jump_is_ambiguous_and_refused_if_the_jump_is_large() {
         let epoch = EpochId { generation: 0, epoch: Epoch(1) };
         let with_jump = |ahead: u32| {
             let peak = 1000 + i64::from(ahead);

@@ -85,7 +85,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, rng_seed: RngSeed::Fixed(37), ..ProptestConfig::default() })]
 
     #[test]
-    fn every_backup_of_a_chain_restores_its_own_files(versions in vec((any_files(), 1000..3 * PAGE_SIZE), 6)) {
+    fn every_backup_of_an_incremental_chain_restores_the_files_as_of_that_backup(versions in vec((any_files(), 1000..3 * PAGE_SIZE), 6)) {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let history = history(&Arc::default(), "");
             for (depth, (files, chunk)) in (1..).zip(&versions) {
@@ -108,7 +108,7 @@ async fn incremental_size_is_proportional_to_changed_pages() {
 }
 
 #[tokio::test]
-async fn a_replaced_or_removed_file_leaves_no_pages() {
+async fn file_replaced_or_removed_during_a_backup_leaves_no_stale_pages_in_the_restore() {
     let (history, path) = (history(&Arc::default(), ""), Path::new("table"));
     back_up(&history, &random_table_file(2), PAGE_SIZE).await;
     let id = upload(&history, |mut sink| {

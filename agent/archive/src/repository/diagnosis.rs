@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_names_repository_and_remedy_and_is_not_retried() {
+    fn s3_configuration_error_names_the_repository_and_a_fix_and_is_not_transient() {
         for (body, remedy) in [
             ("403 Forbidden: <Code>RequestTimeTooSkewed</Code>", "synchronize the clock"),
             ("403 Forbidden: <Code>SignatureDoesNotMatch</Code>", "backup.options_file"),

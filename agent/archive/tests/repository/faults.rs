@@ -142,7 +142,7 @@ async fn cancelled_upload_can_be_deleted() {
 }
 
 #[tokio::test]
-async fn history_rejects_a_cluster_with_another_engine() {
+async fn backup_history_rejects_a_cluster_with_another_engine() {
     let history = faulty_history(Fault::Fails, 2);
     let record = |engine| HistoryRecord { cluster: "shop".to_owned(), id: "1".to_owned(), engine, at: Timestamp::UNIX_EPOCH };
     history.initialize(&record(EngineKind::Mysql)).await.expect("initialize the backup history");

@@ -202,7 +202,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, rng_seed: RngSeed::Fixed(18), ..ProptestConfig::default() })]
 
     #[test]
-    fn time_is_restorable_exactly_if_the_archive_reaches_it_from_a_backup(steps in steps(), target in 0_i64..45) {
+    fn point_in_time_is_restorable_if_and_only_if_a_backup_and_archived_logs_cover_it(steps in steps(), target in 0_i64..45) {
         let model = Model::run(&steps);
         let catalogue = model.catalogue();
         let possible = model.windows.iter().any(|(from, to)| (*from..=*to).contains(&target));
@@ -224,7 +224,7 @@ proptest! {
     }
 
     #[test]
-    fn external_copy_gets_the_same_plan_as_a_stored_backup(steps in steps(), target in 0_i64..45) {
+    fn external_backup_gets_the_same_restore_plan_as_a_backup_in_the_repository(steps in steps(), target in 0_i64..45) {
         let model = Model::run(&steps);
         let target = RecoveryTarget::At(timestamp(target));
         let with = |bases: Vec<BaseBackup>| Catalogue::new(bases, model.pieces.clone(), model.epochs.clone());
@@ -308,7 +308,7 @@ fn history_replaced_by_a_restore_follows_retention_and_eventually_expires() {
 }
 
 #[test]
-fn archive_awaiting_its_first_backup_is_kept_even_if_not_known_as_current() {
+fn log_archive_without_a_backup_is_kept_for_the_retention_period_even_if_not_current() {
     let model = Model::run(&[Step::Archive(2)]);
     let catalogue = model.catalogue();
     let log_before = |days: i64| {
@@ -320,7 +320,7 @@ fn archive_awaiting_its_first_backup_is_kept_even_if_not_known_as_current() {
 }
 
 #[test]
-fn backup_that_the_archive_never_reached_does_not_expire_older_ones() {
+fn backup_that_diverged_from_the_log_archive_does_not_expire_older_backups() {
     let model = Model::run(&[Step::Base, Step::Archive(2), Step::DivergedBase(2), Step::Archive(1)]);
     let expired = RetentionPolicy { days: 1, weeks: 0, months: 0 }.expired(&model.catalogue(), &[], timestamp(2 * 86_400));
     assert_eq!((expired.bases, expired.log_before), (vec![], Some((epoch_id(1), 1))));

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn round_acknowledged_by_all_delays_the_next_heartbeat() {
+    fn next_heartbeat_is_postponed_when_all_followers_have_acknowledged_recently() {
         let at = Instant::now();
         let schedule = after_heartbeat(at, MS);
         assert_eq!(schedule.next_due(at, Some(at)), at + 275 * MS);

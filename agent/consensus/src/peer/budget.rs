@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn large_bodies_of_one_caller_wait_and_heartbeats_do_not() {
+    async fn peer_at_its_memory_limit_waits_to_send_large_requests_but_not_heartbeats() {
         let (budgets, faulty, other) = (Budgets::default(), MemberId(1), MemberId(2));
         let first = budgets.reserve(faulty, TOTAL_BODY_MAX).await;
         assert!(first.is_some() && budgets.reserve(faulty, SMALL_BODY + 1).now_or_never().is_none());

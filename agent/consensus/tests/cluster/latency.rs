@@ -11,7 +11,7 @@ fn print_percentiles(name: &str, mut times: Vec<Duration>) {
 /// Run it alone: `cargo test -p regent-consensus --test cluster latency -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "prints figures; run it alone"]
-async fn latency_of_proposals_and_reads() {
+async fn prints_latency_of_proposals_and_reads() {
     let before = rss_kib();
     let cluster = Cluster::new(3, 3).await;
     cluster.create_cluster_state().await;

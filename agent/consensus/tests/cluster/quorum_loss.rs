@@ -7,7 +7,7 @@ use crate::harness::{CLUSTER, Cluster, TIMEOUT, pause_command, wait_leadership, 
 
 /// The members declared lost return, and form a majority of the old voters. Their commits must not reach the survivor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn survivor_keeps_its_log_when_the_lost_majority_returns() {
+async fn member_recovered_from_quorum_loss_keeps_its_raft_log_when_the_lost_majority_returns() {
     let mut cluster = Cluster::with_elections(3, 3).await;
     cluster.create_cluster_state().await;
     assert!(cluster.member(1).propose(pause_command(true), TIMEOUT).await.unwrap().is_done());

@@ -115,7 +115,7 @@ async fn member_behind_the_purged_log_catches_up_from_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dropped_member_releases_its_directory() {
+async fn dropping_the_consensus_handle_releases_the_raft_directory() {
     let mut cluster = Cluster::new(3, 3).await;
     let failure = cluster.member(3).failure();
     drop(cluster.members.remove(&3));

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn without_errant_keeps_only_baseline_and_origin_transactions() {
+    fn removing_errant_gtids_keeps_only_the_baseline_and_transactions_of_listed_servers() {
         let baseline = gtid_set(&format!("{UUID_A}:1-5,{UUID_B}:1-2"));
         let executed = gtid_set(&format!("{UUID_A}:1-9,{UUID_B}:1-3"));
         assert_eq!(executed.without_errant(&baseline, &[UUID_A.to_owned()]), gtid_set(&format!("{UUID_A}:1-9,{UUID_B}:1-2")));

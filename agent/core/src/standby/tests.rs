@@ -129,7 +129,7 @@ fn restarted_site_steps_down_if_the_other_site_served_while_it_was_down() {
 }
 
 #[test]
-fn remote_write_stop_counts_only_if_the_handover_names_this_cluster() {
+fn handover_by_the_other_site_is_recognised_only_if_it_names_this_cluster() {
     let position: crate::Position = crate::Position::Mysql("".parse().expect("parse an empty GTID set"));
     let to = Some(HandedOver { heir: "b".to_owned(), held: position });
     let stopped = ClusterView { primary: Some(MemberId::SOURCE), epoch: Epoch(4), handed_over: to, ..cluster_view([9, 9, 9]) };

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn member_older_than_retained_history_is_not_trusted() {
+    fn position_older_than_the_retained_epochs_is_not_assumed_to_have_survived_failovers() {
         let mut points = BranchPoints::default();
         for epoch in 2..=MAX_RETAINED as u64 + 2 {
             points.record(Epoch(epoch), gtids("0-1-9"));

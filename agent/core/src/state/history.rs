@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn added_entry_makes_view_newer_even_when_history_is_full() {
+    fn new_history_entry_makes_the_cluster_view_newer_even_when_the_history_is_full() {
         let view = |entries| ClusterView { history: state_with(entries).history.into(), ..ClusterView::default() };
         for entries in [0, 3, HISTORY_MAX] {
             let (before, later) = (view(entries), view(entries + 1));

@@ -224,7 +224,7 @@ fn interrupted_consistency_check_resumes_at_its_cursor() {
 }
 
 #[test]
-fn constant_writes_on_replica_are_a_mismatch() {
+fn row_that_keeps_changing_only_on_the_replica_is_reported_as_a_mismatch() {
     let mut world = Simulation::new(1, 100, 0);
     let mut pass = Pass::new(PassCursor::default(), CPU_PERCENT, 1);
     for step in 0..10_000 {

@@ -39,7 +39,7 @@ impl Failover {
 }
 
 #[test]
-fn applying_replica_is_not_polled_again_once_another_is_selected() {
+fn replica_with_an_apply_backlog_is_not_polled_again_once_another_is_selected_as_primary() {
     let outputs = Failover::new(serving_cluster()).reply(15, B, 9, Some(Ineligible::Applies));
     assert_eq!(promotions(&outputs), [(C, PromotionReason::Crash)]);
     assert!(freeze_orders(&outputs).is_empty(), "another freeze of B would block C's commits");

@@ -55,7 +55,7 @@ fn an_errant_transaction_does_not_block_failover() {
 
 /// C served epoch 1 and wrote more than its successor A received. A fails in epoch 2, while C is still in the sync set.
 #[test]
-fn diverged_tail_of_a_former_primary_does_not_block_failover() {
+fn diverged_wal_of_a_former_primary_does_not_block_failover() {
     let wal = |timeline, lsn, ancestors: &[(u32, u64)]| {
         let ancestors = ancestors.iter().map(|(timeline, fork)| (*timeline, Lsn(*fork))).collect();
         Position::Postgres(WalPosition { timeline, lsn: Lsn(lsn), ancestors })
@@ -134,7 +134,7 @@ fn no_candidate_is_chosen_without_replies() {
 proptest! {
     /// B and C each have an arbitrary prefix of the history, and A's commits waited for one of the two.
     #[test]
-    fn chosen_candidate_has_all_counted_writes_and_the_minimum_position(b in 0_u64..20, c in 0_u64..20, floor in 0_u64..20, fits in any::<(bool, bool)>()) {
+    fn chosen_candidate_has_the_writes_of_both_replicas_and_the_minimum_promotion_position(b in 0_u64..20, c in 0_u64..20, floor in 0_u64..20, fits in any::<(bool, bool)>()) {
         let mut state = serving_cluster();
         state.sync.floor = Some(position(floor));
         let unfit = |fit: bool| (!fit).then(|| "unfit".to_owned().into());

@@ -415,7 +415,7 @@ fn server_older_than_its_system_tables_is_promoted_only_as_a_last_resort() {
 
 /// A replica whose position goes back has lost acknowledged writes, for example because an operator purged its relay logs.
 #[test]
-fn replica_whose_position_regressed_still_counts_with_its_earlier_position() {
+fn no_member_is_promoted_without_writes_that_a_replica_reported_and_then_lost() {
     let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
     let mut b_replied = false;
     for ms in (0..12_000).step_by(100) {

@@ -94,7 +94,7 @@ fn joining_member_becomes_a_learner_then_a_voter() {
 
 /// With exactly two voters, a replica restart would cost the quorum and stop the primary.
 #[test]
-fn the_second_member_gets_its_vote_together_with_the_third() {
+fn second_member_becomes_a_voter_together_with_the_third() {
     let state = cluster();
     let mut two = state.clone();
     two.members.remove(&C);
@@ -112,7 +112,7 @@ fn the_second_member_gets_its_vote_together_with_the_third() {
 }
 
 #[test]
-fn lost_voter_is_replaced_in_one_change_and_removed_once_unused() {
+fn lost_voter_is_replaced_in_one_change_and_removed_after_leaving_the_sync_set() {
     let mut state = cluster();
     state.apply(add(D, "db-3", Some(400)));
     let mut lost = roster(&[A, B, C], &[D]);

@@ -49,7 +49,7 @@ fn boot_id_is_persisted_before_receiving_without_fsync() {
 }
 
 #[test]
-fn rebooted_replica_reports_its_loss_until_it_reaches_a_new_min_position() {
+fn rebooted_replica_reports_lost_writes_until_it_reaches_a_new_minimum_promotion_position() {
     let record = Record { unsynced: Some(4), newest: Epoch(1), ..Record::default() };
     let mut state = with_memory_acks(serving_cluster());
     assert_eq!(

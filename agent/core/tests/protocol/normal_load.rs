@@ -101,7 +101,7 @@ fn degrades(b: &mut Harness, replicas: &[PeerSummary], account_result: Result<()
 }
 
 #[test]
-fn large_transaction_in_transit_does_not_degrade_the_primary() {
+fn large_transaction_in_transit_does_not_degrade_the_primary_to_async() {
     let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state())));
     for _ in 0..40 {
@@ -116,13 +116,13 @@ fn large_transaction_in_transit_does_not_degrade_the_primary() {
 /// With a long health probe timeout, a hung primary is not killed for a while. If it degraded to asynchronous replication in that
 /// time, it would be the only member that can be promoted.
 #[test]
-fn hung_primary_does_not_degrade() {
+fn hung_primary_does_not_degrade_to_async() {
     let error = || Some("timeout".to_owned());
     assert_keeps_sync_set(60_000, |_| Input::Probed { kind: ProbeKind::Kept, took: Duration::from_millis(500), error: error() });
 }
 
 #[test]
-fn a_primary_with_a_full_or_failed_disk_does_not_degrade() {
+fn primary_with_a_full_or_failed_disk_does_not_degrade_to_async() {
     for reason in [regent_core::Reason::DiskFull, regent_core::Reason::DiskFailed] {
         assert_keeps_sync_set(60_000, |_| Input::Probed {
             kind: ProbeKind::Write,
@@ -134,7 +134,7 @@ fn a_primary_with_a_full_or_failed_disk_does_not_degrade() {
 
 /// CPU saturation lengthens the probe timeouts, so no probe has failed yet.
 #[test]
-fn primary_that_hangs_after_cpu_saturation_does_not_degrade() {
+fn primary_that_hangs_after_cpu_saturation_does_not_degrade_to_async() {
     assert_keeps_sync_set(2000, |round| match round {
         0 => Input::Status(Box::new(server_facts(10))),
         1 => Input::Crowded,
@@ -183,7 +183,7 @@ fn backup_lock_that_blocks_account_changes_does_not_hang_writes() {
 }
 
 #[test]
-fn primary_degrades_when_its_last_replica_needs_a_reclone() {
+fn primary_degrades_to_async_when_its_last_replica_needs_a_reclone() {
     let broken = PeerSummary { wants_reclone: true, ..peer(C, true) };
     let degrades_with = |others: &[PeerSummary]| {
         let mut state = state();
@@ -198,7 +198,7 @@ fn primary_degrades_when_its_last_replica_needs_a_reclone() {
 }
 
 #[test]
-fn primary_counts_healthy_replicas_that_have_no_stream() {
+fn primary_counts_healthy_replicas_without_a_replication_connection_as_unattached() {
     let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state())));
     for _ in 0..3 {

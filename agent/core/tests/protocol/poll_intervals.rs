@@ -11,7 +11,7 @@ use regent_core::{Epoch, Settings};
 use super::support::{A, B, C, Harness, ballot, clock_at, follow, op, renew, server_facts, serving_cluster};
 
 #[test]
-fn idle_replica_ticks_rarely_and_renews_on_time() {
+fn idle_replica_wakes_rarely_but_sends_renewal_requests_on_time() {
     let mut b = Harness::start(Record::default(), &serving_cluster());
     let started = b.order(follow(ballot(2, 1), Epoch(1), A));
     assert_eq!(b.member.pace(clock_at(b.now)), TICK, "an operation is under way");

@@ -38,7 +38,7 @@ fn raft_entries_of_older_agents_deserialize_without_the_why_field() {
 }
 
 #[test]
-fn promotion_decided_before_degrading_is_rejected() {
+fn promotion_decided_before_the_primary_degraded_to_async_is_rejected() {
     let mut state = serving_cluster();
     let decided = promotion(&state, B, 5, &[B, C]);
     assert_eq!(state.apply(Command::SetSync(sync_change(&state, SyncMode::Degraded))), Applied::Changed);
@@ -46,7 +46,7 @@ fn promotion_decided_before_degrading_is_rejected() {
 }
 
 #[test]
-fn sync_change_proposed_before_degrading_is_rejected() {
+fn sync_set_change_proposed_before_the_primary_degraded_to_async_is_rejected() {
     let mut state = serving_cluster();
     let late = sync_change(&state, SyncMode::Sync);
     assert_eq!(state.apply(Command::SetSync(sync_change(&state, SyncMode::Degraded))), Applied::Changed);

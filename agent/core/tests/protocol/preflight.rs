@@ -8,7 +8,7 @@ use regent_core::state::SyncMode;
 use super::support::{A, B, C, serving_cluster, set_sync_members};
 
 #[test]
-fn blocked_sync_set_member_prevents_a_switchover_to_another_target() {
+fn sync_set_member_with_blocked_replay_prevents_a_switchover_to_another_member() {
     let blocked = BTreeMap::from([(C, "replay is blocked".to_owned())]);
     assert_eq!(blocker(&serving_cluster(), Some(B), &blocked).as_deref(), Some("m3: replay is blocked"));
     assert_eq!(blocker(&serving_cluster(), Some(B), &BTreeMap::new()), None);

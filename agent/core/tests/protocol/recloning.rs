@@ -40,7 +40,7 @@ fn reclones(b: &mut Harness) -> bool {
 }
 
 #[test]
-fn data_unknown_to_the_cluster_are_recloned_only_on_operator_request() {
+fn member_with_data_unknown_to_the_cluster_is_recloned_only_on_operator_request() {
     let mut b = diverged_replica(Record::default(), &serving_cluster());
     assert!(!reclones(&mut b), "no operator has requested a reclone");
     let problem = b.member.report(super::support::clock_at(b.now)).trouble;

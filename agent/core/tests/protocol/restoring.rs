@@ -53,7 +53,7 @@ fn cancelled_restore_changes_nothing() {
 
 /// A major upgrade changes the system identifier, and its rollback changes it back.
 #[test]
-fn each_incarnation_keeps_its_system_id_across_upgrade_and_rollback() {
+fn system_id_changes_with_a_major_upgrade_and_reverts_with_its_rollback() {
     let select = |state: &ClusterState, member, incarnation, system_id: &str| {
         let system_id = system_id.to_owned();
         Command::Appoint(PromotionDecision { life: Some(incarnation), system_id, ..promotion(state, member, 5, &[]) })
@@ -221,7 +221,7 @@ fn member_refuses_promotion_and_failover_commands_during_a_data_directory_swap()
 }
 
 #[test]
-fn cancelled_undo_keeps_the_restored_data() {
+fn cancelling_the_undo_of_a_restore_keeps_the_restored_data() {
     let mut state = served_by(B);
     start_restore(&mut state, false);
     assert_eq!(

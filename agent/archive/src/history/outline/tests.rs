@@ -76,7 +76,7 @@ proptest! {
     })]
 
     #[test]
-    fn results_match_with_a_missing_current_or_stale_summary(
+    fn outline_matches_the_full_catalog_whether_the_summary_is_missing_current_or_stale(
         engine in select(&[EngineKind::Mysql, EngineKind::Mariadb, EngineKind::Postgres]),
         (first, later) in (steps(), steps()),
         picks: [Index; 6],
@@ -95,7 +95,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn downloads_do_not_grow_with_the_archive_and_unchanged_summary_is_kept() {
+async fn download_count_is_independent_of_archive_size_and_unchanged_summary_is_not_rewritten() {
     let mut requests = Vec::new();
     for pieces in [672, 3 * 672] {
         let steps = [Step::Base(0), Step::Archive(pieces, 1, 1), Step::Base(-5), Step::Archive(50, 1, 1)];
@@ -174,7 +174,7 @@ async fn retention_keeps_a_damaged_backup_and_the_older_backup_that_replaces_it(
 }
 
 #[tokio::test]
-async fn forward_clock_jump_ages_backups_only_after_it_leaves_the_recovery_window() {
+async fn retention_ignores_a_forward_clock_jump_until_the_jump_leaves_the_recovery_window() {
     const DAY: i64 = 86_400;
     let mut history = history(EngineKind::Mysql, &[Step::Archive(50, 1, 0), Step::ClockBack(-40 * DAY)]).await;
     for (days, aged) in [(0, 0), (6, 6), (2, 48)] {
@@ -214,7 +214,7 @@ async fn file_repository_finds_log_chunks_after_a_gap_in_the_numbering() {
 }
 
 #[tokio::test]
-async fn unreadable_manifest_keeps_the_archive_if_the_other_backup_may_have_diverged() {
+async fn no_binlog_expires_if_one_backup_is_unreadable_and_the_other_may_have_diverged() {
     let steps = [Step::Archive(50, 1, 1), Step::Base(3), Step::Archive(1, 1, 1)];
     let history = history(EngineKind::Mariadb, &steps).await;
     let unreadable = crate::BaseId::new(timestamp(9000), 0);

@@ -44,7 +44,7 @@ async fn connection_is_not_reused_after_an_early_error_or_a_close_header() {
 }
 
 #[tokio::test]
-async fn failed_request_counts_as_unsent_only_if_the_peer_closed_before_it() {
+async fn failed_request_counts_as_unsent_only_if_the_connection_was_already_closed() {
     let (client, _) = connected_pair();
     assert!(matches!(client.exchange(request(10), 100).await, Err(SendError::NotSent(_))));
     let (client, mut peer) = connected_pair();
