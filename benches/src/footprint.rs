@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_cost_includes_agent_and_both_supervisor_processes() {
+    fn member_resource_usage_includes_the_agent_and_both_supervisor_processes() {
         let process = |name: &str, private_mb, cpu_percent| Footprint { process: name.to_owned(), private_mb, cpu_percent };
         let all = [
             process("m1 agent", 4.0, 0.25),

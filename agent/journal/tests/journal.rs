@@ -35,7 +35,7 @@ fn report(events: Vec<(u64, Event)>) -> Report {
 }
 
 #[test]
-fn time_without_a_writable_span_counts_as_downtime() {
+fn time_not_recorded_as_writable_counts_as_downtime() {
     assert_eq!(report(Vec::new()).availability_percent, Some(0.0));
     let report = report(vec![writable(10, 50, 1, true), writable(60, 150, 2, true)]);
     assert_eq!(report.availability_percent, Some(80.0));
@@ -49,7 +49,7 @@ fn uptime_seen_by_replicas_counts_but_does_not_hide_stalls_seen_by_the_primary()
 }
 
 #[test]
-fn backups_and_restores_are_compared_with_their_targets() {
+fn report_shows_missed_sla_targets_for_backups_and_restores() {
     let due = |at_ms, until_ms| (at_ms, Event::BackupDue { until_ms });
     let slow = Restore { drill: true, target: String::new(), duration_ms: 600_001, error: String::new() };
     let taken = (15, Event::Backup { id: "b".to_owned() });
@@ -129,7 +129,7 @@ fn alerts_fire_on_problems_and_resolve_on_recovery() {
 }
 
 #[test]
-fn only_a_new_promotion_of_this_member_is_notified() {
+fn member_sends_a_notification_only_for_its_own_new_promotion() {
     let promotion = |epoch, member| {
         let (former, phases_ms, lost, why, in_vain) = Default::default();
         let (reason, outcome) = (PromotionReason::Crash, Outcome::Served);
@@ -180,7 +180,7 @@ fn a_restore_that_fails_at_once_is_recorded_once() {
 }
 
 #[test]
-fn a_short_restore_does_not_make_a_long_outage_planned() {
+fn long_outage_with_a_short_restore_does_not_count_as_planned_downtime() {
     let restore = Restore { drill: false, target: String::new(), duration_ms: 2000, error: String::new() };
     assert_eq!(report(vec![writable(0, 10, 1, true), (11_000, Event::Restore(restore))]).planned_downtime_ms, 0);
 }
@@ -209,7 +209,7 @@ fn promotion_after_a_restore_is_titled_restore_and_counts_as_planned_downtime() 
 }
 
 #[test]
-fn outage_during_a_commit_stall_has_the_cause_not_writable() {
+fn outage_during_a_commit_stall_is_classified_as_not_writable() {
     let causes = [true, false].map(|after_stall| {
         let after = Span { from_ms: 11_000, to_ms: 100_000, epoch: Epoch(1), direct: true, after_stall };
         report(vec![writable(0, 10, 1, true), (after.to_ms, Event::Writable(after))]).outages[0].cause
@@ -258,7 +258,7 @@ fn csv_export_escapes_spreadsheet_formulas() {
 }
 
 #[test]
-fn a_torn_line_and_a_clock_step_lose_no_other_entry() {
+fn complete_entries_survive_a_torn_line_and_a_backward_clock_step() {
     let dir = tempfile::tempdir().unwrap();
     for now_ms in [9, 3] {
         let mut store = Store::open(dir.path(), "m1");

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_record_is_claimed() {
+    fn empty_bootstrap_record_can_be_claimed() {
         for record in [json!({}), json!({ "data": null }), json!({ "data": { "founded": "" } })] {
             assert_eq!(next_step(&record, "n-1"), Step::Claim, "{record}");
         }

@@ -83,12 +83,12 @@ mod tests {
     }
 
     #[test]
-    fn an_older_epoch_is_overwritten() {
+    fn object_with_an_older_epoch_is_overwritten() {
         assert_eq!(decide(&state("8", "db-0", false), &claim()), Decision::Write);
     }
 
     #[test]
-    fn own_older_epoch_is_overwritten_even_if_it_routes_here() {
+    fn object_with_an_older_epoch_is_overwritten_even_if_it_already_routes_to_this_pod() {
         assert_eq!(decide(&state("8", "db-1", true), &claim()), Decision::Write);
     }
 
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn holder_never_changes_within_an_epoch() {
+    fn object_published_by_another_pod_in_the_same_epoch_is_not_overwritten() {
         let superseded = Decision::Superseded { epoch: Epoch(9), holder: "db-0".to_owned() };
         assert_eq!(decide(&state("9", "db-0", false), &claim()), superseded);
     }

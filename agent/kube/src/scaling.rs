@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_ordinal_outside_the_range_is_surplus() {
+    fn pod_is_surplus_only_if_its_ordinal_is_outside_the_stateful_set_range() {
         let set = |spec: Value| json!({ "metadata": { "name": "db" }, "spec": spec });
         assert!(is_surplus(&set(json!({ "replicas": 2 })), 2));
         assert!(!is_surplus(&set(json!({ "replicas": 2 })), 1));

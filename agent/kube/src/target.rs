@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn written_object_is_up_to_date() {
+    fn endpoint_slice_needs_no_update_after_it_is_written() {
         let (target, pod) = (slice(), pod());
         let written = target.desired_object(new_slice(), &claim(3), &pod);
         assert_eq!(decide(&target.read(&written, &pod), &claim(3)), Decision::Settled);

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserve_is_allocated_and_kept_while_space_is_free() {
+    fn disk_reserve_is_allocated_and_kept_while_the_disk_has_free_space() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join(FILE);
         allocate(directory.path()).unwrap();
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn start_is_allowed_if_the_reserve_was_not_released() {
+    fn start_is_allowed_if_the_disk_reserve_was_not_released() {
         assert_eq!(check_start(None), Ok(()));
     }
 }

@@ -60,7 +60,7 @@ mod tests {
     const ATTEMPTS: usize = 60_000;
 
     #[test]
-    fn reserved_port_stays_available_despite_many_probes() {
+    fn server_can_bind_its_reserved_port_after_many_connection_attempts() {
         // Test an even port, because Linux gives outgoing connections even port numbers.
         let port = (33_062..34_000).step_by(2).find_map(|number| Port::bind(number).ok()).expect("a free port");
         let address = (Ipv4Addr::LOCALHOST, port.number);

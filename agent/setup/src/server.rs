@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_gets_the_engine_and_major_version_of_its_cluster() {
+    fn setup_chooses_the_installed_server_with_the_clusters_engine_and_major_version() {
         let banners = ["postgres (PostgreSQL) 18.1", "postgres (PostgreSQL) 17.2", "mysqld  Ver 11.8.3-MariaDB for Linux"];
         let installed = banners.map(|banner| Server::parse(Path::new("/server"), banner).unwrap());
         let chosen = |engine, peer| choose(&installed, engine, Version::of(peer)).ok().map(|server| server.display_name());

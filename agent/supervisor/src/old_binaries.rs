@@ -37,7 +37,7 @@ mod tests {
     use crate::data_dir::fixtures::data_dirs;
 
     #[test]
-    fn old_data_use_the_old_binaries_except_for_tools_that_create_data() {
+    fn data_of_the_old_major_version_use_the_old_binaries_except_for_pg_basebackup() {
         let (dir, mut options) = data_dirs(&[("", "data")], false);
         let older = dir.path().join("regent-older");
         options.root = Some(dir.path().to_owned());

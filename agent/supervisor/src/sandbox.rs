@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn tcp_fast_open_cannot_replace_connect() {
+    fn tcp_fast_open_cannot_bypass_the_ban_on_outgoing_connections() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let sent = run_sandboxed(&Sandbox { writable: Vec::new(), network: Network::AcceptOnly }, || {
             let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();

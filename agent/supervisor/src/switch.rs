@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadline_on_a_faster_clock_is_noticed_in_time() {
+    fn timer_does_not_sleep_past_a_deadline_measured_on_a_faster_clock() {
         let (mut left, mut wakeups) = (Duration::from_secs(3), 0);
         while left > Duration::ZERO {
             let sleep = sleep_time(left);

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tail_keeps_the_last_bytes() {
+    fn tail_buffer_keeps_only_the_most_recent_bytes() {
         let mut tail = Tail::new(4);
         tail.push(b"ab");
         tail.push(b"cde");

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn placeholder_without_an_entry_is_recognized() {
+    fn unused_placeholder_history_file_with_only_the_marker_line_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(path_of(dir.path(), 2), MARKER_LINE).unwrap();
         assert_eq!(remove_unused(dir.path()).unwrap(), 1);

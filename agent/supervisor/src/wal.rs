@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn sectors_that_a_power_cut_left_empty_are_completed() {
+    fn sectors_zeroed_by_a_power_loss_are_copied_from_the_parent_timeline() {
         let (parent, mut child) = (segment(FORK_OFFSET, 0), segment(FORK_OFFSET, 0));
         child[2 * PAGE + 4096..3 * PAGE].fill(0);
         child[9 * PAGE + SECTOR..FORK_OFFSET].fill(0);
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn timeline_that_ends_before_it_begins_lowers_the_fork_of_its_parent() {
+    fn repair_stops_at_the_lower_fork_lsn_if_the_timeline_history_goes_backwards() {
         let dir = forked_wal_dir(&segment(FORK_OFFSET, 0), &segment(2 * PAGE, 0));
         let history = format!("7\t0/{:X}\tx\n9\t0/{:X}\tx\n", START_LSN + FORK_OFFSET as u64, START_LSN + 4 * PAGE as u64);
         fs::write(dir.path().join("00000008.history"), history).unwrap();

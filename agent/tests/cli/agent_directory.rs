@@ -111,7 +111,7 @@ fn agent_directory_moves_to_a_dedicated_user_and_back_without_duplicates() {
 }
 
 #[test]
-fn or_group_flag_falls_back_to_group_access_if_the_directory_swap_fails() {
+fn failed_directory_swap_falls_back_to_group_access_with_the_or_group_flag() {
     let volume = Volume::new();
     // The sticky bit prevents renaming another user's directory.
     fs::set_permissions(volume.path(""), Permissions::from_mode(0o3775)).expect("set the permissions");

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_is_the_median_of_pairs_and_not_the_ratio_of_medians() {
+    fn ratio_is_the_median_of_per_pair_ratios_not_the_ratio_of_medians() {
         // The machine becomes four times as fast between the pairs.
         let ratio = Ratio::from_pairs([(90.0, 100.0), (380.0, 400.0), (99.0, 100.0)].into_iter());
         assert_eq!(ratio, Ratio { median: 0.95, min: 0.9, max: 0.99, pairs: 3, confidence: None });

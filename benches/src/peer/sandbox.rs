@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn children_lists_a_spawned_child_process() {
+    fn spawned_process_is_listed_as_a_child_of_its_parent() {
         let mut child = Command::new("sleep").arg("600").spawn().expect("sleep");
         let (parent, pid) = (std::process::id() as i32, child.id() as i32);
         let found = children(parent);

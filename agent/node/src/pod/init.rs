@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn third_consecutive_early_death_ends_the_container() {
+    async fn container_exits_after_the_agent_is_killed_soon_after_start_three_times_in_a_row() {
         assert_eq!(run_supervised("kill -9 $$", Duration::from_secs(600)).await, (137, 3));
     }
 }

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copy_is_world_executable_and_replaces_an_older_one() {
+    fn installed_binary_is_world_executable_and_replaces_an_older_one() {
         let dir = tempfile::tempdir().unwrap();
         let (source, target) = (dir.path().join("source"), dir.path().join("target"));
         fs::write(&source, "new").unwrap();

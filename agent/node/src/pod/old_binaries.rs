@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn clear_empties_an_earlier_export_but_refuses_other_directories() {
+    fn export_directory_is_cleared_only_if_it_is_empty_or_holds_an_earlier_export() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         clear(dir.path()).unwrap();
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn copy_follows_symlinks_and_skips_the_jit() {
+    fn copying_binaries_follows_symlinks_and_skips_llvm_jit_files() {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("from"), dir.path().join("to/deep"));
         fs::create_dir_all(from.join("bitcode")).unwrap();

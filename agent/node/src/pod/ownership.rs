@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_transfer_resumes_and_ignores_other_directories() {
+    fn interrupted_ownership_transfer_resumes_and_ignores_other_directories() {
         let volume = tempfile::tempdir().unwrap();
         let at = |name: &str| volume.path().join(name);
         // Both names were exchanged, and some entries have moved.

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_record_is_an_error_once_a_raft_log_exists() {
+    fn missing_state_file_is_an_error_once_a_raft_log_exists() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = RecordFile::new(dir.path(), "demo", 1);
         file.write(&Record { vacated: Epoch(3), ..Record::default() }).expect("written");
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn record_round_trips_and_is_refused_for_another_member() {
+    fn state_file_round_trips_and_is_refused_for_another_member() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = RecordFile::new(dir.path(), "demo", 1);
         assert_eq!(file.read(), Ok(Record::default()));

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_atomic_copy_is_accepted() {
+    fn volume_snapshot_is_accepted_only_if_its_markers_show_it_was_atomic() {
         for (counts, delay_s, is_valid) in
             [([7, 7], 0, true), ([8, 7], 0, true), ([7, 8], 0, false), ([9, 7], 0, false), ([7, 7], 60, false)]
         {

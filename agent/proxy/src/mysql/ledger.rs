@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn remaining_session_state_blocks_a_move() {
+    fn session_with_non_transferable_state_cannot_move_to_another_server() {
         for (script, cause) in [
             ("DO get_lock /**/ ('a', 0)", Cause::Lock),
             ("SELECT 'it''s \\''; /*!40000 LOCK TABLES t READ */", Cause::Lock),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn released_session_state_does_not_block_a_move() {
+    fn session_can_move_to_another_server_after_releasing_non_transferable_state() {
         for script in [
             "SELECT GET_LOCK('a', 0)|SELECT RELEASE_LOCK('a')",
             "SELECT 'GET_LOCK(', `;LOCK TABLES` -- ; LOCK TABLES t READ",
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_a_result_overwritten_by_proxy_queries_is_refused() {
+    fn row_count_and_found_rows_are_refused_after_proxy_queries_overwrote_them() {
         let mut ledger = run_script("UPDATE t SET a = 1");
         ledger.mark_results_lost(false);
         ledger.programs = Programs::Listed(Default::default());

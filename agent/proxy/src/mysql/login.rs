@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recovered_key_gives_the_same_response_as_the_password() {
+    fn key_recovered_from_a_login_gives_the_same_challenge_response_as_the_password() {
         let native = Verifier::parse("*2470C0C06DEE42FD1618BB99005ADCA2EC9D1E19").unwrap();
         for (plugin, verifier) in [(NATIVE_PASSWORD, native), (CACHING_SHA2, Verifier::caching_sha2(b"password"))] {
             let method = method_of(plugin).unwrap();

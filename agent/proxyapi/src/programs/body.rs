@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_effects_visible_to_the_caller_are_reported() {
+    fn stored_program_scan_reports_only_effects_visible_to_the_caller() {
         for (body, effects) in [
             ("SELECT ROW_COUNT()", ROW_COUNT),
             ("BEGIN UPDATE t SET a = 1; SELECT ROW_COUNT(), FOUND_ROWS(); END", FOUND_ROWS),

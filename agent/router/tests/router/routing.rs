@@ -128,7 +128,7 @@ async fn a_connection_is_held_until_the_primary_is_writable_and_released_at_once
 }
 
 #[tokio::test]
-async fn primary_awaiting_a_replica_admits_two_writers_and_all_readers() {
+async fn only_two_read_write_clients_but_all_readers_connect_while_the_primary_awaits_a_replica() {
     let (router, handle, _) = start(options());
     let a = server(b'A').await;
     for epoch in [1, 2] {
@@ -145,7 +145,7 @@ async fn primary_awaiting_a_replica_admits_two_writers_and_all_readers() {
 }
 
 #[tokio::test]
-async fn clients_admitted_to_a_dead_primary_need_admission_again_in_the_next_epoch() {
+async fn clients_held_for_a_dead_primary_count_against_the_new_primarys_admission_limit() {
     let (router, handle, registry) = start(options());
     let ((_socket, dead), a) = (closed_port(), server(b'A').await);
     handle.set(route(1, 1, &dead, true));
@@ -224,7 +224,7 @@ async fn route_with_an_older_fencing_token_is_ignored() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_old_held_and_new_connections_are_reset() {
+async fn quorum_loss_resets_held_and_new_connections() {
     let (router, handle, registry) = start(options());
     let a = server(b'A').await;
     handle.set(route(1, 1, &a, true));
@@ -285,7 +285,7 @@ async fn connect_from(address: &str, router: &Router) -> TcpStream {
 }
 
 #[tokio::test]
-async fn pre_login_connections_are_evicted_for_other_addresses_but_sessions_are_not() {
+async fn full_router_evicts_pre_login_connections_but_not_sessions_to_admit_another_address() {
     let (router, handle, registry) = start(RouterOptions { max_connections: 6, max_held: 4, ..options() });
     let a = server(b'A').await;
     handle.set(route(1, 1, &a, true));

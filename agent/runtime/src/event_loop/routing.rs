@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn not_writable_announcement_expires() {
+    fn announcement_that_the_primary_is_not_writable_expires() {
         let mut routing = serving();
         routing.on_announce(clocks_at(0), &announce(false));
         assert!(!routing.writable(clocks_at(9_000)));
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_counts_as_lost_one_lease_after_start_or_the_last_confirmation() {
+    fn quorum_counts_as_lost_if_unconfirmed_for_one_lease_duration() {
         let (mut routing, lease) = (Routing::new(clocks_at(5_000)), Duration::from_secs(3));
         assert!(!routing.has_lost_quorum(clocks_at(7_000), lease));
         assert!(routing.has_lost_quorum(clocks_at(8_001), lease));

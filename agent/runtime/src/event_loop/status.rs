@@ -408,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_high_backlog_is_a_warning_only_without_flow_control() {
+    fn high_replication_backlog_causes_a_warning_only_if_flow_control_is_off() {
         let mut state = ClusterState::default();
         assert_eq!(backlog_warning(500, &state), None);
         assert!(backlog_warning(7300, &state).is_some_and(|warning| warning.contains("about 7 s")));

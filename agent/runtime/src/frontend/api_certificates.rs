@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn only_client_and_member_certificates_of_the_cluster_may_change_it() {
+    fn only_client_and_member_certificates_of_the_cluster_grant_admin_access() {
         let (dir, other) = (create_certs("shop"), create_certs("bakery"));
         let api = load_api(dir.path());
         assert!(api.is_admin_certificate(&read(&dir.path().join("client.pem"))));

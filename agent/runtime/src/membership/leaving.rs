@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removed_member_resets_raft_once_and_keeps_its_record() {
+    fn removed_member_resets_raft_once_and_keeps_its_state_file() {
         let dir = tempfile::tempdir().unwrap();
         let raft = dir.path().join("raft");
         fs::create_dir(&raft).unwrap();

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_supervisor_that_answers_late_shows_saturation() {
+    fn late_supervisor_reply_counts_as_cpu_saturation() {
         assert!(Sample { supervisor_starved: true, ..Sample::default() }.is_saturated(Sample::default(), SLOW_DISK));
     }
 }

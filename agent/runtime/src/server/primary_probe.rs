@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn server_responds_if_it_greets_or_refuses_but_not_if_it_only_accepts() {
+    async fn probe_counts_a_greeting_or_refused_connection_as_a_response_but_not_a_bare_accept() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
         let greet = async {

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_truncated_until_innodb_reports_it_uncommitted() {
+    fn transactions_are_truncated_only_if_innodb_reports_them_uncommitted() {
         let log = [own_transaction(6), own_transaction(7), transaction(1, 8, 12, b'p')];
         let removed = |holds, committed| removed_count(&log, holds, committed, |_| ());
         let end_of = |count: usize| Some((NEWEST_BINLOG.0, NEWEST_BINLOG.1 + log[..count].concat().len() as u64));

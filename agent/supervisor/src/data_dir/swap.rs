@@ -136,7 +136,7 @@ mod tests {
     use crate::data_dir::inspect;
 
     #[test]
-    fn a_swap_may_be_repeated_after_a_crash_between_any_two_steps() {
+    fn swap_is_idempotent_after_a_crash_between_any_two_steps() {
         let states: [(&[(&str, &str)], bool); 7] = [
             (&[("", "old"), (".new", "new"), (".old", "older")], false),
             (&[("", "old"), (".new", "new"), (".old", "older")], true),

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn data_changed_in_place_count_as_empty_until_finished_or_replaced() {
+    fn data_directory_marked_unfinished_counts_as_empty_until_finished_or_replaced() {
         for copied in [false, true] {
             let (_dir, options) = data_dirs(&[("", "half"), (".new", "copy")], false);
             mark_unfinished(&options).unwrap();

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_epoch_replaces_a_later_deadline() {
+    fn deadline_of_a_newer_epoch_applies_even_if_it_is_earlier() {
         let mut state = State::default();
         state.arm(arm(5, 2000), NOW).unwrap();
         state.arm(arm(6, 1000), NOW).unwrap();
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn fenced_epoch_is_never_armed_again() {
+    fn fencing_timer_cannot_be_armed_again_for_a_fenced_epoch() {
         let mut state = State { newest_epoch: 5, fired_epoch: Some(5), ..State::default() };
         assert!(state.arm(arm(5, 1000), NOW).is_err());
         assert!(state.arm(arm(6, 1000), NOW).is_ok());
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn arming_with_an_earlier_deadline_still_changes_expiry_from_ignore_to_kill() {
+    fn rearming_with_an_earlier_deadline_enables_the_kill_but_keeps_the_later_deadline() {
         let mut state = State::default();
         state.arm(ArmRequest { expiry: Expiry::Ignore, ..arm(5, 2000) }, NOW).unwrap();
         assert_eq!(state.time_left(NOW), None);

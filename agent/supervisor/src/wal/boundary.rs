@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_record_that_continues_past_its_page_overflows() {
+    fn overflow_length_is_reported_only_for_a_wal_record_that_continues_past_its_page() {
         assert_eq!(overflow_len(&page(5000, &[])), Some(4000));
         assert_eq!(overflow_len(&page(3, &[34, 953])), Some(1));
         assert_eq!(overflow_len(&page(0, &[992, 34])), Some(26), "only its length is on this page");

@@ -35,7 +35,7 @@ fn kill_ends_a_tree_that_forks_daemonizes_and_ignores_signals() {
 }
 
 #[test]
-fn a_stop_that_is_ignored_becomes_a_kill() {
+fn server_that_ignores_sigterm_is_killed_after_the_stop_timeout() {
     each_namespace_mode(|namespace| {
         let env = TestEnv::new(namespace, EVASIVE_SERVER);
         let mut agent = env.agent();
@@ -104,7 +104,7 @@ fn server_is_killed_before_the_lease_deadline_while_the_agent_is_hung_or_gone() 
 }
 
 #[test]
-fn an_agent_that_floods_and_never_reads_does_not_delay_the_kill() {
+fn agent_that_floods_the_socket_and_reads_no_replies_does_not_delay_fencing() {
     each_namespace_mode(|namespace| {
         let env = TestEnv::new(namespace, EVASIVE_SERVER);
         let mut agent = env.agent();
@@ -161,7 +161,7 @@ fn arming_with_a_wrong_nonce_an_older_epoch_or_a_past_deadline_is_refused() {
 }
 
 #[test]
-fn a_killed_supervisor_leaves_no_server_and_the_next_one_has_another_nonce() {
+fn supervisor_restarted_after_a_kill_has_a_new_nonce_and_no_leftover_server() {
     each_namespace_mode(|namespace| {
         let mut env = TestEnv::new(namespace, EVASIVE_SERVER);
         let mut agent = env.agent();
@@ -266,7 +266,7 @@ fn sigterm_without_an_agent_kills_the_server_and_exits() {
 }
 
 #[test]
-fn a_start_writes_its_files_and_removes_stale_ones_inside_the_data_directory_only() {
+fn server_start_writes_files_only_inside_the_data_directory_and_removes_stale_locks() {
     let env = TestEnv::new("auto", EVASIVE_SERVER);
     let data = env.data_parent().join("data");
     std::fs::write(data.join("stale.lock"), "").unwrap();

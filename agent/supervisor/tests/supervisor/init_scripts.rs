@@ -46,7 +46,7 @@ fn run(engine: &str, scripts: &[(&str, &str)]) -> (Output, String) {
 }
 
 #[test]
-fn scripts_get_the_helpers_of_the_official_images() {
+fn init_scripts_can_use_the_shell_helpers_of_the_official_docker_images() {
     let sourced = r#"
         if [ "$NOBODY_SET_IT" ]; then exit 3; fi
         "${mysql[@]}" <<<"by the array"; "${psql[@]}" <<<"by the other"

@@ -121,7 +121,7 @@ fn timeout_cancel_and_kill_each_end_all_processes_of_a_job() {
 }
 
 #[test]
-fn a_cancelled_job_beside_a_running_server_leaves_the_server_alone() {
+fn cancelling_a_job_does_not_affect_the_running_server() {
     each_namespace_mode(|namespace| {
         let env = TestEnv::new(namespace, IDLE_SERVER);
         fake_tool(&env, "mariadb-backup", "(setsid sleep 3011.$1 &)\nsleep 3012.$1\n");

@@ -26,7 +26,7 @@ macro_rules! controls {
         $(#[test] fn $name() { assert_violates(Safeguard::$safeguard, $predicate); })+
 
         #[test]
-        fn every_safeguard_has_a_control() {
+        fn every_safeguard_has_a_test_that_disables_it() {
             let tested = [$(Safeguard::$safeguard),+];
             let left: Vec<&Safeguard> = Safeguard::ALL.iter().filter(|safeguard| !tested.contains(safeguard)).collect();
             assert!(left.is_empty(), "no test: {left:?}");

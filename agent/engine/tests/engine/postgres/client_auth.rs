@@ -46,7 +46,7 @@ async fn cert_login(port: u16, [_, certificate, key]: &[String; 3]) -> Result<Pg
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn user_hba_rules_apply_only_if_valid_and_the_server_admits_clients() {
+async fn custom_hba_rules_apply_only_if_valid_and_never_on_a_fenced_server() {
     let (dir, ports, files) =
         (TestDir::new(EngineKind::Postgres, "pg-client-auth"), Ports::reserve(), tempfile::tempdir().expect("files"));
     let (host, port, file) = (TestHost::new(&dir, "m1"), ports.server(0), files.path().join("rules"));

@@ -35,7 +35,7 @@ async fn diverged_cluster(name: &str) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn diverged_members_are_rewound_and_unreachable_donor_changes_nothing() {
+async fn diverged_members_are_rewound_and_keep_their_data_if_the_donor_is_unreachable() {
     let cluster = diverged_cluster("pg-rewound").await;
     let donor = cluster.donor();
     let old = &cluster.members[0];

@@ -13,7 +13,7 @@ use crate::support::wait::TIMEOUT;
 use crate::support::{TestDir, TestHost, scripts};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn init_scripts_run_as_the_application_with_superuser_privileges() {
+async fn init_scripts_run_as_the_application_user_with_superuser_privileges() {
     let (dir, ports) = (TestDir::new(EngineKind::Postgres, "pg-scripts"), Ports::reserve());
     let host = TestHost::new(&dir, "m1");
     let mut config = config(&host, MemberId(1), ports.server(0));

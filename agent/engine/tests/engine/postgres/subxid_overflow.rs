@@ -79,7 +79,7 @@ async fn replica_restarted_during_subxid_overflow_streams_and_accepts_clients_af
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn primary_that_crashed_during_overflow_ends_recovery_without_a_source() {
+async fn primary_that_crashed_during_subxid_overflow_ends_recovery_without_an_upstream() {
     let cluster = Cluster::new("pg-overflowed-alone", 1).await;
     let member = &cluster.members[0];
     let _transaction = begin_overflowed_transaction(member.port).await;
@@ -98,7 +98,7 @@ async fn primary_that_crashed_during_overflow_ends_recovery_without_a_source() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn primary_that_crashed_during_overflow_is_rewound_if_it_diverged() {
+async fn primary_that_crashed_during_subxid_overflow_is_rewound_if_it_diverged() {
     let mut cluster = Cluster::new("pg-overflowed-rewound", 2).await;
     let (old, next) = (&cluster.members[0], &cluster.members[1]);
     old.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("disable synchronous replication");

@@ -152,7 +152,7 @@ async fn cluster_with_torn_record(name: &str) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_follow_although_their_last_record_is_torn_between_segments() {
+async fn members_replicate_after_failover_despite_a_wal_record_torn_between_segments() {
     let mut cluster = cluster_with_torn_record("pg-torn-record").await;
     cluster.fail_over().await;
     assert!(cluster.rejoin(0).await, "the former primary was recloned");

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn primary_changes_may_be_missed_after_a_long_gap_in_leader_contact() {
+fn source_site_tracking_is_interrupted_by_a_long_leader_absence_or_an_upstream_change() {
     let site = Site { api_addresses: Vec::new(), token_file: PathBuf::new(), tls: None, state: RwLock::default() };
     let reply_at = |second, from_leader| {
         let mut state = site.write();

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn remote_server_is_trusted_only_by_published_anchors() {
+    fn remote_server_is_verified_only_against_trust_anchors_published_by_its_site() {
         let (a, b, new) = (certificate("a"), certificate("b"), certificate("new"));
         let replies = [reply(&[("a:1", &a), ("b:1", &b)]), reply(&[("a:1", &format!("{a}{new}"))])];
         let mut servers = SiteTrust { published: merge(replies.into_iter()), ..SiteTrust::default() };
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn fetch_is_retried_soon_while_a_certificate_is_unknown() {
+    fn trust_anchors_are_fetched_again_soon_while_a_server_certificate_is_unknown() {
         let fetched_at = Instant::now().checked_sub(RETRY_INTERVAL * 2);
         let mut servers = SiteTrust { published: reply(&[("a:1", &certificate("a"))]), fetched_at, ..SiteTrust::default() };
         let wanted = |addresses: &[&str]| addresses.iter().map(|address| (*address).to_owned()).collect();

@@ -174,7 +174,7 @@ mod tests {
     use crate::pod::environment::tests::read;
 
     #[test]
-    fn joining_member_uses_dns_names_and_joins_through_the_peers_service_then_its_own() {
+    fn joining_member_uses_dns_names_and_tries_the_peers_service_before_the_nodes_service() {
         let config = read(&[]).unwrap().config(false, PasswordFiles::default());
         config.check().unwrap();
         assert_eq!(config.own_info().database_address, "db-2.db-nodes.shop.svc:5432");
@@ -212,14 +212,14 @@ mod tests {
     }
 
     #[test]
-    fn token_needs_tls_only_if_the_controller_sets_it() {
+    fn api_token_requires_tls_only_if_the_environment_variable_is_true() {
         let needs =
             |value| read(&[("REGENT_TOKEN_NEEDS_TLS", value)]).unwrap().config(false, PasswordFiles::default()).token_needs_tls;
         assert_eq!((needs(""), needs("true"), needs("false")), (false, true, false));
     }
 
     #[test]
-    fn settings_come_from_the_annotation() {
+    fn settings_are_read_from_the_regent_settings_variable() {
         let config = read(&[("REGENT_SETTINGS", "{\"lease_ms\": 4000}")]).unwrap().config(false, PasswordFiles::default());
         assert_eq!(config.settings.lease_ms, 4000);
     }

@@ -52,7 +52,7 @@ fn huge_row_starting_with_the_eof_byte_does_not_end_the_reply() {
 }
 
 #[test]
-fn lock_blocks_a_move_only_if_it_was_granted() {
+fn get_lock_pins_the_session_to_its_server_only_if_the_lock_was_granted() {
     for (row, blocker) in [(b"\x010", None), (b"\x011", Some(Cause::Lock))] {
         let mut tracker = MysqlTracker::default();
         tracker.exchange(&[b"\x03SELECT GET_LOCK('a', 0)"], &[b"\x01", b"\x03def", EOF_PACKET, row, EOF_PACKET]);

@@ -32,7 +32,7 @@ fn drain_holds_a_pipeline_after_its_next_sync() {
 }
 
 #[test]
-fn commit_passes_the_finish_transaction_gate_but_not_the_finish_request_gate() {
+fn drain_forwards_commit_when_finishing_transactions_but_holds_it_when_finishing_requests() {
     let mut tracker = PostgresTracker::default();
     assert_eq!(tracker.exchange("QBEGIN", "C ZT"), Phase::InTransaction);
     assert_eq!(tracker.send("QCOMMIT", Gate::FinishRequest), messages("QCOMMIT"));

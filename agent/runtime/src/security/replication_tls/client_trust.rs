@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_pod_gets_service_names() {
+    fn service_dns_names_are_derived_from_a_pod_hostname_but_not_from_an_ip_address() {
         let names = service_names("db", "db-2.db-nodes.shop.svc");
         assert!(["db-primary", "db-replicas.shop.svc"].iter().all(|name| names.iter().any(|found| found == name)));
         assert!(service_names("db", "10.0.0.1").is_empty());

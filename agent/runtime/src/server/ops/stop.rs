@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mysql_lock_wait_ends_before_the_refusal_deadline_after_a_full_proxy_drain() {
+    fn proxy_drain_plus_mysql_lock_wait_fit_within_the_deadline_for_refusing_a_demotion() {
         assert_eq!((drain_budget(Duration::ZERO), demotion_deadline(Duration::ZERO)), (DRAIN_BUDGET, DEMOTE_TIMEOUT));
         for preparation in (0..=3000).step_by(100).map(Duration::from_millis) {
             let spent = preparation + drain_budget(preparation);
