@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn assignments_become_one_patch() {
+    fn key_value_arguments_are_merged_into_one_json_patch() {
         let texts = ["durability=strict", "failover.max_lag=7", "failover.min_interval_ms=null"].map(str::to_owned);
         let expected = json!({ "durability": "strict", "failover": { "max_lag": 7, "min_interval_ms": null } });
         assert_eq!(build_patch(&texts).expect("a patch"), expected);

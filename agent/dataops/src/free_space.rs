@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn copy_is_aborted_when_the_reserve_runs_low() {
+    async fn copy_is_aborted_when_reserved_disk_space_runs_low() {
         let dir = tempfile::tempdir().expect("a directory");
         let budget = SpaceBudget::of(&dir.path().join("data.base"), &[dir.path()]).expect("measured");
         assert!(budget.reserve >= RESERVE_RANGE[0], "space is reserved on a volume shared with the server");

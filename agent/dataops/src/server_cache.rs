@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn untouched_cache_of_a_live_server_does_not_count_as_free_memory() {
+    fn configured_cache_size_of_a_running_server_does_not_count_as_free_memory() {
         assert_eq!(["12G", "12288 MB", "1572864"].map(|size| parse_mb(size, 8192)), [Some(12_288); 3]);
         assert_eq!(parse_mb("1.5GB", 1), None);
         assert_eq!(free_mb(Memory { total: 16_384, available: 15_000 }, 12_288), 4096);

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn inline_text_needs_no_newline_and_fingerprint_covers_maps() {
+    fn inline_rules_need_no_trailing_newline_and_ident_maps_change_the_fingerprint() {
         let text = |text: &str| Some(TextSource::Text(text.to_owned()));
         let source = |maps| RulesSource { rules: TextSource::Text("local all all peer map=x".to_owned()), maps };
         let (with, without) = (

@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_kept_and_values_removed() {
+    fn error_redaction_keeps_object_names_and_removes_row_values() {
         for (kept, removed) in [
             ("Worker 1 failed executing transaction 'u:5'; Duplicate entry", "'O'Brien' for key 'PRIMARY'"),
             ("Error 'Table 'a.t' doesn't exist' on query. Default database: 'a'. Query:", "'UPDATE t SET pin = 1234'"),

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retention_is_limited_to_a_third_of_the_space() {
+    fn retained_logs_are_limited_to_a_third_of_available_disk_space() {
         let archived = |free| ArchivedLog { position: Position::empty(EngineKind::Mysql), age: Duration::ZERO, room: free };
         assert!(archived(Some(200)).can_retain(100) && !archived(Some(200)).can_retain(101));
         assert!(archived(None).can_retain(u64::MAX), "with free space unknown, only the server's limits apply");

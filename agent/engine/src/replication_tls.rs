@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn receiver_is_outdated_when_trust_changes_but_not_on_certificate_renewal() {
+    fn receiver_tls_config_is_outdated_when_peer_tls_appears_or_disappears_but_not_on_renewal() {
         let registry = ReplicationTls::default();
         registry.set_peer(MemberId(1), None);
         registry.set_source(MemberId(1));

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn native_hash_matches_the_server() {
+    fn native_password_hash_matches_the_hash_computed_by_mysql() {
         assert_eq!(native_hash("new"), "*6FE2B845E049CDA9EFED8CFAF265CD29622FD852");
     }
 }

@@ -25,7 +25,7 @@ fn outage_reason(change: impl FnOnce(&mut ClusterView)) -> String {
 }
 
 #[test]
-fn an_election_or_the_loss_of_spare_replicas_is_no_outage() {
+fn raft_election_or_loss_of_a_redundant_replica_is_not_an_outage() {
     assert_eq!(outage_reason(|view| view.leader = None), "");
     assert_eq!(outage_reason(|view| view.members[1].server = ServerStatus::Stopped), "");
     assert_eq!(outage_reason(|view| (view.sync.mode, view.sync.attached) = (SyncMode::Degraded, Some(0))), "");

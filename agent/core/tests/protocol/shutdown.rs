@@ -46,7 +46,7 @@ fn peer(id: MemberId, leaving: bool) -> MemberView {
 }
 
 #[test]
-fn a_primary_shuts_down_once_its_writes_have_ended() {
+fn stopping_primary_shuts_down_after_demotion_and_persists_its_state_before_stepping_down() {
     let (mut b, id) = stopping_primary();
     let outputs = b.step(Input::OpDone { id, outcome: OpOutcome::Final { position: Some(position(9)), stopped: false } });
     assert!(disarms_fencing(&outputs) && matches!(op(&outputs), Some((_, Op::Stop))));
@@ -85,7 +85,7 @@ fn a_stopped_cluster_has_no_failover() {
 }
 
 #[test]
-fn a_stop_and_a_switchover_exclude_each_other() {
+fn cluster_stop_and_switchover_are_mutually_exclusive() {
     let request = Command::RequestSwitchover { epoch: Epoch(1), to: None, allow_data_loss: false, reason: String::new() };
     assert_eq!(stopped(serving_cluster()).apply(request.clone()), Applied::Rejected(Rejection::Stopped));
     let mut state = serving_cluster();

@@ -62,7 +62,7 @@ fn one_connected_replica_keeps_the_full_failover_timeout() {
 }
 
 #[test]
-fn a_member_reports_at_once_to_a_new_leader_and_when_it_has_lost_its_primary() {
+fn member_reports_immediately_on_raft_leader_change_and_receiver_disconnect_or_reconnect() {
     let renews = |outputs: &[Action]| outputs.iter().any(|output| matches!(output, Action::Renew(_)));
     let mut b = Harness::start(Record::default(), &serving_cluster());
     let started = b.order(follow(ballot(2, 1), Epoch(1), A));

@@ -75,7 +75,7 @@ fn receiver_is_not_paused_if_the_primary_answers_or_streams_again() {
 }
 
 #[test]
-fn a_silent_receiver_is_restarted_once_after_its_own_host_was_paused() {
+fn stalled_receiver_is_restarted_once_after_the_replica_host_resumes_from_a_pause() {
     let mut b = replica(EngineKind::Mysql, 5000);
     b.step(Input::AgentResumed);
     b.step(silent_status());

@@ -80,7 +80,7 @@ fn server_that_commits_but_hangs_new_connections_is_killed() {
 }
 
 #[test]
-fn primary_is_not_killed_while_replicas_stall_too_and_its_timeout_restarts_afterwards() {
+fn write_stall_shared_by_replicas_does_not_count_toward_killing_the_primary() {
     let mut b = primary(state());
     assert_eq!(killed_after(&mut b, ProbeKind::Write, true, false), None);
     assert_eq!(killed_after(&mut b, ProbeKind::Write, false, false), Some(6));

@@ -383,7 +383,7 @@ fn confirming_a_forced_cutover_ends_automatic_fencing_of_the_lost_site() {
 }
 
 #[test]
-fn hand_over_is_remembered_until_the_successor_serves() {
+fn site_handover_state_survives_a_rolled_back_cutover_until_the_settle_command() {
     let mut state = crate::support::serving_cluster();
     hand_over(&mut state);
     let (epoch, reason) = (state.epoch, String::new());

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_keeps_plain_entries_and_drops_continuations_and_debug_output() {
+    fn log_redaction_keeps_plain_entries_and_drops_continuation_and_debug_lines() {
         let plain = r#"2026-01-01T00:00:00.1Z  WARN The primary's lease expired reason="timeout" store=s3://backups/shop"#;
         let structured = r#"{"timestamp":"2026-01-01T00:00:00.1Z","level":"INFO","fields":{"error":"entry 'hunter2'"}}"#;
         let kept = log([plain, "hunter2", "2026-01-01T00:00:00.1Z DEBUG hunter2", structured].into_iter());

@@ -109,7 +109,7 @@ fn list_shows_the_members_without_colours_in_a_pipe() {
 }
 
 #[test]
-fn list_as_json_is_the_cluster_view() {
+fn list_with_json_output_prints_the_cluster_view() {
     let fixture = Fixture::new();
     let view: ClusterView = serde_json::from_str(&stdout_of(&fixture.run(&["list", "-o", "json"]))).expect("a view");
     assert_eq!(view, fixture.fake.with_state(|state| state.cluster.clone()));
@@ -363,7 +363,7 @@ fn blocked_switchover_and_its_dry_run_report_progress_and_the_blocker() {
 }
 
 #[test]
-fn change_without_a_reply_has_an_unknown_outcome() {
+fn timed_out_change_request_reports_outcome_unknown_and_exits_with_5() {
     let fixture = Fixture::new();
     let hung = std::net::TcpListener::bind("127.0.0.1:0").expect("listen");
     let (address, token) = (hung.local_addr().expect("bound").to_string(), fixture.token_file());

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn backups_back_off_while_the_primary_still_reports_needing_one() {
+    fn backup_interval_grows_if_a_backup_is_still_needed_after_a_successful_one() {
         let mut schedule = BackupSchedule::default();
         let first_due = |schedule: &mut BackupSchedule, from| {
             (from..).find(|at| schedule.is_due(&status_needing_backup(), None, minute(*at)))
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_of_replaced_history_does_not_delay_the_next() {
+    fn backup_started_before_a_history_change_does_not_delay_the_next_backup() {
         for succeeded in [true, false] {
             let mut schedule = BackupSchedule::default();
             schedule.record_end(succeeded, minute(0));

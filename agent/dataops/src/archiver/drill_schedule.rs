@@ -58,7 +58,7 @@ mod tests {
     const HOUR: u64 = 3_600_000;
 
     #[test]
-    fn drill_follows_first_backup_precedes_later_ones_and_retries_on_failure() {
+    fn restore_drill_is_due_after_the_first_backup_before_later_backups_and_after_a_failure() {
         let schedule = DrillSchedule::BeforeBackups(Schedule::parse(Some("03:00"), "shop").expect("a schedule"));
         let next = |base: u64, drill: Option<(u64, &str)>| {
             let drill = drill.map(|(hour, error)| Drill { at_ms: hour * HOUR, error: error.to_owned(), ..Drill::default() });

@@ -184,14 +184,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_fails_after_max_attempts() {
+    fn restore_request_fails_after_max_attempts() {
         let dir = tempfile::tempdir().expect("a directory");
         let allowed = [7, 7, 7, 7, 8].map(|id| RestoreAttempts::increment(id, dir.path()).is_ok());
         assert_eq!(allowed, [true, true, true, false, true]);
     }
 
     #[tokio::test]
-    async fn new_request_wakes_the_watcher() {
+    async fn new_restore_request_wakes_the_directory_watcher() {
         let dir = tempfile::tempdir().expect("a directory");
         let watcher = DirectoryWatch::of(dir.path());
         let to = Some(RestoreAction::Before("x --into-file=y".to_owned()));

@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_jump_of_a_month_ages_backups_by_an_hour() {
+    fn retention_counts_at_most_one_hour_of_a_forward_clock_jump() {
         let at = |second| Timestamp::from_second(second).expect("a valid timestamp");
         let after_a_minute = |clock| trusted_time(at(clock), at(0), Duration::from_secs(60));
         assert_eq!([61, 30 * 86_400, -500].map(after_a_minute), [at(61), at(3660), at(-500)]);

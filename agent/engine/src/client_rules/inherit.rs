@@ -168,7 +168,7 @@ host all all all scram-sha-256
     }
 
     #[test]
-    fn every_short_line_parses_to_the_same_words_after_formatting() {
+    fn short_hba_lines_round_trip_through_formatting_and_parsing() {
         let mut texts = vec![String::new()];
         for _ in 0..5 {
             texts = texts.iter().flat_map(|text| "a= ,#\"\\".chars().map(move |letter| format!("{text}{letter}"))).collect();

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn tokenizer_matches_the_server() {
+    fn hba_tokenizer_handles_lists_quotes_comments_and_line_continuations() {
         for (text, fields) in [
             ("host a,b , c d # e", "host a+b c d"),
             ("host a, b all", "host a+b all"),

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn non_innodb_tables_are_refused_by_name() {
+    fn non_innodb_tables_block_adoption_and_are_listed() {
         assert_blocker(
             EngineKind::Mysql,
             &Facts { non_innodb_tables: names(&["shop.log (MyISAM)"]), ..Facts::default() },

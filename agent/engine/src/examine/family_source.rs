@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn source_whose_data_members_would_miss_is_refused() {
+    fn source_is_refused_if_its_data_would_not_fully_replicate_to_members() {
         let good = [("version", "11.8.3-MariaDB"), ("gtid_binlog_state", "0-42-9")];
         let check = |facts: Facts| collect_findings(MARIADB, &facts, &config(&[]), &[MemberId(1)], false);
         let (db0, logging) = (vec!["db0".to_owned()], [&good[..], &[("log_slave_updates", "ON")]].concat());

@@ -171,7 +171,7 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn bootstrap_creates_database_without_application_and_respects_root_host() {
+    fn bootstrap_creates_the_database_without_an_application_account_and_respects_root_host() {
         let (database, root_password) = (Some("shop".to_owned()), Some(Secret::new("x")));
         let sql = |host: &str| {
             let config = Config {

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn loader_uses_the_new_directory_and_job_counts_dump_arguments() {
+    fn dump_job_passes_the_dump_argument_count_and_loads_into_the_new_data_directory() {
         let config = config(&[("innodb_log_group_home_dir", "/fast"), ("lower_case_table_names", "1")]);
         let loader = loader_config(&config);
         let dump_args = ["--databases", "--", "mysql", "shop"].map(str::to_owned).to_vec();

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn traffic_before_a_polling_gap_does_not_hide_the_idle_time() {
+    fn heartbeat_first_seen_after_a_polling_gap_does_not_hide_receiver_idle_time() {
         let (mut activity, started) = (ReceiverActivity::default(), Instant::now());
         let mut silent_ms = |heartbeats, ms| {
             activity

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn next_file_increments_the_number() {
+    fn next_relay_log_name_increments_the_numeric_suffix() {
         assert_eq!(next_file("relay.000009").as_deref(), Some("relay.000010"));
         assert_eq!(next_file("relay.999999").as_deref(), Some("relay.1000000"));
     }

@@ -42,7 +42,7 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn unverified_receiver_resumes_only_from_a_member() {
+    fn only_the_ca_file_of_another_member_is_recognized_as_a_member_ca() {
         let config = config(&[]);
         let other = MemberId(config.member.0 + 1);
         let resumes = [other, config.member, MemberId::SOURCE]

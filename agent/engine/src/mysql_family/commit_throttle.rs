@@ -103,7 +103,7 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn user_values_initially_come_from_the_configuration() {
+    fn throttle_reads_the_users_initial_group_commit_settings_from_the_configuration() {
         let throttle = CommitThrottle::new(EngineKind::Mysql, &config(&[("loose-binlog-group-commit-sync-delay", "500")]));
         assert_eq!(throttle.state.into_inner().user_values, ["DEFAULT", "500"]);
     }

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limit_grows_in_steps_to_about_twice_the_users_value() {
+    fn max_connections_grows_in_steps_to_about_twice_the_configured_value() {
         assert_eq!([20, 36, 52, 56].map(|limit| next_limit(20, limit)), [36, 52, 56, 56]);
         assert_eq!(next_limit(SERVER_MAX, SERVER_MAX), SERVER_MAX);
     }

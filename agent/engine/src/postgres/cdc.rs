@@ -249,7 +249,7 @@ mod tests {
     use crate::traits::*;
 
     #[test]
-    fn synced_slot_is_limited_by_the_fullest_replica() {
+    fn wal_retention_of_a_synced_slot_is_limited_by_the_replica_with_least_free_space() {
         let synced = Slot { survives: true, ..Slot::default() };
         assert_eq!(retention_limit(&synced, Some(9 * BASE_RETENTION), Some(2 * BASE_RETENTION)), Some(2 * BASE_RETENTION));
         assert_eq!(

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tool_is_aborted_only_after_the_timeout_of_its_phase() {
+    fn stalled_copy_is_aborted_only_after_the_timeout_of_its_current_phase() {
         let minutes = |minutes: u64| Duration::from_secs(minutes * 60);
         let now = Duration::ZERO;
         assert_eq!(stall_reason(true, minutes(29), now), None, "the initial checkpoint may be slow");

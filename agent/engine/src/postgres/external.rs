@@ -351,7 +351,7 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn fenced_rules_admit_only_regent_and_explain_how_to_undo() {
+    fn hba_file_of_a_fenced_source_admits_only_regent_and_explains_how_to_unfence() {
         let (login, password) = ("postgres".to_owned(), Secret::new("x"));
         let endpoint =
             SourceEndpoint { host: "old".to_owned(), port: 5432, login, password, is_site: false, closed_by_hand: false };

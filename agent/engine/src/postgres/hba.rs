@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn previous_access_is_parsed_from_the_generated_file() {
+    fn previous_client_authentication_is_parsed_from_the_generated_hba_file() {
         let custom = ClientRules { rules: "host all all all md5\n".to_owned(), maps: String::new() };
         let read = |clients| previous_access(&hba_file(true, clients).text);
         assert_eq!(read(Clients::Custom(&custom)), Some(PreviousAccess::Custom(custom.rules.clone())));

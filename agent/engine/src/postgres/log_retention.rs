@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slot_follows_the_archive_until_the_backlog_is_too_large() {
+    fn slot_advances_to_the_archived_lsn_and_is_dropped_if_it_retains_too_much_wal() {
         let at = |lsn, free_space| ArchivedLog {
             position: Position::Postgres(WalPosition { timeline: 1, lsn: Lsn(lsn), ancestors: Vec::new() }),
             age: Duration::ZERO,

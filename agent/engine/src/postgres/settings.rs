@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn required_minimum_is_parsed_from_the_log() {
+    fn parameter_minimums_required_for_recovery_are_parsed_from_the_server_log() {
         let log_tail = "FATAL:  recovery aborted because of insufficient parameter settings\n\
              DETAIL:  max_connections = 50 is a lower setting than on the primary server, where its value was 100.\n\
              HINT:  You can restart the server after making the necessary configuration changes.\n";

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_alternate_and_old_password_lasts_until_expiry() {
+    fn password_rotation_alternates_between_two_roles_and_keeps_the_old_password_until_expiry() {
         let decide = |roles: &[Role], keep| plan_password_change(roles, ("app", "app_2"), &request(keep));
         let switch = |user: &str, old: &str| Ok(PasswordChange::Switch { user: user.to_owned(), old: old.to_owned() });
         let (app, second) = (role("app", None, false), role("app_2", None, false));

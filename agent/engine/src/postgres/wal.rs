@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn wal_past_the_earliest_fork_is_on_no_later_timeline() {
+    fn ancestor_timeline_is_cut_short_if_a_later_timeline_forked_at_an_earlier_lsn() {
         let history = to_ancestors(parse_history("6\t0/10\tx\n7\t0/50\tx\n8\t0/30\tx\n").expect("a history"));
         assert_eq!(history, [(6, Lsn(0x10)), (7, Lsn(0x30)), (8, Lsn(0x30))]);
         let primary = WalPosition { timeline: 9, lsn: Lsn(0x60), ancestors: history };
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_up_to_the_fork_belongs_to_the_ancestor() {
+    fn lsn_at_a_timeline_fork_is_normalized_to_the_ancestor_timeline() {
         let history = vec![(1, Lsn(30)), (2, Lsn(60))];
         assert_eq!(normalize(3, Lsn(61), history.clone()), wal_position(3, 61, &[(1, 30), (2, 60)]));
         assert_eq!(normalize(3, Lsn(60), history.clone()), wal_position(2, 60, &[(1, 30)]));

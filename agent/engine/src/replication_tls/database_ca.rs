@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_accept_every_member_but_replicas_only_the_expected_one() {
+    fn server_certificate_is_verified_by_the_database_ca_but_not_by_another_members_ca() {
         let ca = DatabaseCa::generate().unwrap();
         let members = [Authority::ephemeral().unwrap(), Authority::ephemeral().unwrap()];
         for (member, other) in [(&members[0], &members[1]), (&members[1], &members[0])] {

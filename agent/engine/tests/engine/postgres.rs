@@ -313,7 +313,7 @@ async fn server_errors_map_to_the_right_fault_kind() {
 /// A standby needs limits such as `max_connections` at least as high as its primary had. The engine raises them after a failed
 /// start. Otherwise no server could restart once the user has lowered a limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn server_with_lowered_settings_starts_with_the_required_values() {
+async fn replica_with_too_low_max_connections_restarts_with_the_required_value() {
     let cluster = Cluster::new("pg-lowered", 2).await;
     let replica = &cluster.members[1];
     replica.stop().await;

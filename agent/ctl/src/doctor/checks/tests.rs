@@ -73,7 +73,7 @@ fn assert_problems(facts: &Facts, expected: &str) {
 }
 
 #[test]
-fn each_obstacle_to_a_failover_is_found() {
+fn doctor_reports_conditions_that_prevent_or_endanger_failover() {
     assert_problems(&facts_with_view(|_| ()), "");
     assert_problems(&facts_with_view(|view| view.paused = true), "Warning failover");
     assert_problems(&facts_with_view(|view| view.sync.mode = SyncMode::Degraded), "Failed failover");
@@ -124,7 +124,7 @@ fn stale_report_of_unreachable_or_replaced_member_passes_no_check() {
 }
 
 #[test]
-fn facts_that_an_older_agent_lacks_are_unknown() {
+fn checks_report_unknown_if_an_older_agent_omits_their_data() {
     let mut facts = facts_with_view(|view| (view.members[2].volume, view.members[2].certificate) = (None, None));
     facts.agents[2].router = Err(Missing::NotReported);
     assert_problems(&facts, "Unknown disks m3, Warning versions m3, Unknown certificates m3");
@@ -156,7 +156,7 @@ fn a_wrong_local_clock_or_a_slow_reply_is_not_blamed_on_a_member() {
 }
 
 #[test]
-fn backups_must_be_recent_complete_and_ready_for_a_failover() {
+fn backup_check_reports_stale_status_missing_backups_gaps_and_members_without_status() {
     let backups = |change: fn(&mut BackupStatus)| facts_with_agents(|agents| change(agents[0].backups.as_mut().unwrap()));
     assert_problems(&backups(|status| status.at_ms = 0), "Failed backups");
     assert_problems(&backups(|status| status.at_ms -= 90_000), "Unknown backups");

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_comes_from_the_timeline_of_its_last_byte() {
+    fn wal_segment_name_uses_the_timeline_of_the_segments_last_byte() {
         const SIZE: u64 = 1 << 30;
         let end = WalPosition { timeline: 7, lsn: Lsn(6 * SIZE), ancestors: vec![(2, Lsn(4 * SIZE)), (3, Lsn(5 * SIZE + 8))] };
         let names = [3, 4, 5].map(|number| segment_name(number * SIZE, SIZE, &end));

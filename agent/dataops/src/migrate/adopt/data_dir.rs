@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn conflicting_use_blocks_adoption() {
+    fn backup_standby_recovery_or_ha_manager_marker_files_block_adoption() {
         for (file, text) in [
             ("backup_label", "a backup"),
             ("standby.signal", "a standby"),
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_rename_blocks_adoption() {
+    fn adoption_is_blocked_if_the_data_directory_cannot_be_renamed() {
         assert_blocked(&DataDirFacts { is_mount_point: true, ..valid_facts() }, "root of a volume");
         assert_blocked(&DataDirFacts { is_other_volume: true, ..valid_facts() }, "another volume");
         assert_blocked(&DataDirFacts { target_has_files: true, ..valid_facts() }, "not empty");

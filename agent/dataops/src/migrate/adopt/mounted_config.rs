@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_new_options_are_reported() {
+    fn only_added_or_changed_server_options_are_reported() {
         let before = "--sql-mode=ANSI --max_connections=77 --init-connect=SET a = 1 ";
         assert_eq!(added_options(before, before), Vec::<String>::new());
         assert_eq!(added_options(before, "--max_connections=99 --init-connect=SET a = 1"), ["max_connections=99"]);

@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unit_is_found_for_services_but_not_login_sessions() {
+    fn systemd_unit_is_found_for_services_but_not_login_sessions() {
         assert_eq!(
             parse_unit("0::/system.slice/system-postgresql.slice/postgresql@15-main.service\n"),
             Some("postgresql@15-main.service")

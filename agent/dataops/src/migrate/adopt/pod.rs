@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn notice_keeps_the_old_data_directory_non_empty() {
+    fn notice_file_is_written_to_the_old_data_directory_and_removal_is_idempotent() {
         let volume = tempfile::tempdir().unwrap();
         let old = volume.path().join("pgdata");
         write_notice(&old).unwrap();

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_imports_rules_unless_they_contain_passwords() {
+    fn adoption_in_a_pod_imports_hba_rules_unless_they_contain_passwords() {
         let config = config(", client_rules_file: /a/client-rules.conf");
         let run = |rules: &str| {
             let old = ClientRules { rules: rules.to_owned(), maps: String::new() };

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_log_ends_after_the_idle_grace() {
+    fn replay_of_a_truncated_log_ends_after_the_idle_grace_period() {
         let polls = [(0, 7, 1, false), (60, 7, 2, false), (61, 7, 3, true), (62, 7, 3, true), (82, 7, 3, true)];
         assert_eq!(verdicts(&polls), [Running, Running, Running, Running, Ended]);
     }

@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn oversized_log_is_rejected_with_a_remedy() {
+    fn log_larger_than_free_disk_space_is_rejected_with_a_hint_to_raise_storage() {
         let dir = tempfile::tempdir().expect("a directory");
         assert!(check(dir.path(), u64::MAX).expect_err("not enough space").to_string().contains("raise `storage`"));
     }

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn statement_that_ends_after_a_cancellation_is_recorded() {
+    async fn table_created_after_cancellation_is_still_recorded_for_cleanup() {
         let list = CleanupList::default();
         let ((send, sent), (reply, replied)) = (oneshot::channel(), oneshot::channel());
         let statement = async move {

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_mariadb_read_only_levels_are_true() {
+    fn every_mariadb_read_only_level_except_off_parses_as_true() {
         let flag = |value: &str| Row::new(vec![("read_only".to_owned(), Some(value.to_owned()))]).flag("read_only");
         for value in ["1", "ON", "NO_LOCK", "NO_LOCK_NO_ADMIN"] {
             assert!(flag(value), "{value}");

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_history_is_derived_from_a_later_timeline() {
+    fn missing_timeline_history_file_is_derived_from_a_later_timeline() {
         let ancestors = vec![(1, Lsn(0x10)), (3, Lsn(0x1_0000_0020))];
         assert_eq!(history_of(3, &ancestors), "1\t0/10\tfrom the history of a later timeline\n");
         assert_eq!(history_of(2, &ancestors), placeholder());

@@ -163,12 +163,12 @@ mod tests {
     }
 
     #[test]
-    fn selection_includes_privileges_but_not_dependents() {
+    fn selecting_a_dump_object_includes_its_acl_but_not_dependent_objects() {
         assert_eq!(numbers(&Toc::parse(LISTING).select(&Ids::from([(1255, 20001)]))), [1, 2]);
     }
 
     #[test]
-    fn batches_use_catalog_owners_and_restore_acls_between_owners() {
+    fn dump_entries_are_batched_by_catalog_owner_with_acls_in_separate_batches() {
         let toc = Toc::parse(LISTING);
         let owners = [((1255, 20001), "ops"), ((PG_CLASS_OID, 20002), "app"), ((PG_CLASS_OID, 20003), "app")];
         let mut owners: Owners = owners.map(|(id, name)| (id, vec![Some(name.to_owned())])).into();

@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn only_hba_errors_count_as_a_rejection() {
+    fn missing_hba_entry_counts_as_an_hba_rejection_but_a_missing_role_does_not() {
         let error = |message: &str| format!("SFATAL\0VFATAL\0C28000\0M{message}\0Fauth.c\0\0").into_bytes();
         let no_entry = "no pg_hba.conf entry for replication connection from host \"10.0.0.1\", user \"regent_m1\"";
         assert_eq!(hba_rejection(&error(no_entry)).as_deref(), Some(no_entry));

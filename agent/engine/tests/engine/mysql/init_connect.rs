@@ -8,7 +8,7 @@ use crate::support::wait::{TIMEOUT, until};
 /// An `INSERT` in `init_connect` is a common login audit. It fails for replication accounts, which may not write, and the server
 /// then closes their sessions.
 #[tokio::test]
-async fn login_audit_does_not_lock_out_replicas() {
+async fn init_connect_that_writes_an_audit_row_does_not_lock_out_replicas() {
     let cluster = Cluster::serving(&MYSQL, "mysql-init-connect", 2).await;
     cluster.enable_semi_sync().await;
     let (primary, mut admin) = (cluster.engine(0), cluster.admin(0).await);

@@ -74,7 +74,7 @@ impl SimulatedArchive {
 }
 
 #[test]
-fn unconfirmed_files_are_archived_after_promotion() {
+fn wal_of_earlier_timelines_not_known_to_be_archived_is_archived_after_promotion() {
     let mut sim = SimulatedArchive::primary(9, 6, Some("000000060000000000000003"));
     sim.ancestors = vec![(6, Lsn(0x0600_0000)), (8, Lsn(0x0710_0000))];
     sim.steps(20);
