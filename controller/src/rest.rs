@@ -358,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeated_request_matches_the_stored_spec_with_defaults() {
+    fn requested_spec_matches_the_stored_spec_only_if_it_is_a_subset() {
         let found = json!({ "engine": "postgres", "members": 3, "backup": { "store": "s3://b", "at": "02:00" } });
         for (wanted, same) in [
             (json!({ "engine": "postgres" }), true),

@@ -106,14 +106,14 @@ mod tests {
     }
 
     #[test]
-    fn one_worker_that_fails_hangs_or_flaps_means_no_recovery() {
+    fn no_recovery_is_recorded_while_any_worker_fails_hangs_or_flaps() {
         for worker in [".xxxxxxxxxx", "..", ".x..x..x..."] {
             assert_eq!(measure(["...........", "...........", worker], []).recovery_ms, None, "{worker}");
         }
     }
 
     #[test]
-    fn a_stall_without_an_end_lasts_until_the_round_ends() {
+    fn ongoing_stall_is_measured_to_the_end_of_the_round() {
         assert_eq!(measure(["..", "..", "..."], []).longest_stall_ms, 800);
     }
 

@@ -139,14 +139,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_write_fails() {
+    fn lost_write_fails_the_data_check() {
         let verdict = |lost| report(Fault::Crash, Route::Router, Measurement { lost, ..Measurement::default() }).data_verdict();
         assert_eq!(verdict(vec![]), Verdict::Passed);
         assert!(matches!(verdict(vec![7]), Verdict::Failed(_)));
     }
 
     #[test]
-    fn an_error_for_a_successful_commit_fails_a_switchover_but_not_a_crash() {
+    fn commit_reported_as_failed_is_tolerated_in_a_crash_but_not_in_planned_maintenance() {
         let measured = Measurement { failed_but_committed: vec![7], ..Measurement::default() };
         assert_eq!(report(Fault::Crash, Route::Router, measured.clone()).commit_verdict(), Verdict::Passed);
         for fault in [Fault::Switchover, Fault::RollingRestart] {

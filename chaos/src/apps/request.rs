@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn committed_line_may_include_an_error_message() {
+    fn output_line_of_a_committed_request_may_include_an_error_message() {
         let expected = Request { worker: 2, id: 7, ended_ms: 90, committed: true, error: Some("link failure".into()) };
         assert_eq!("2 7 90 committed link failure\n".parse::<Request>().unwrap(), expected);
     }

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_that_never_ends_is_the_longest() {
+    fn ongoing_write_gap_is_measured_to_the_end_of_the_observation() {
         let acks = acks(&[(0, 1), (2, 1)]);
         let gap = largest_gap(&acks, 3_000_000, 5_000_000_000);
         assert_eq!((gap.to_ns, gap.duration_ms(5_000_000_000)), (None, 4998.0));

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn busy_binary_runs_once_its_writer_closes_it() {
+    fn command_is_retried_while_its_executable_is_open_for_writing() {
         let dir = tempfile::tempdir().expect("directory");
         let path = dir.path().join("program");
         let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(&path).expect("create");

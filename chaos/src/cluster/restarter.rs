@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_exited_returns_although_the_next_run_has_started() {
+    fn wait_exited_returns_even_if_the_process_has_already_restarted() {
         let dir = tempfile::tempdir().expect("directory");
         let restarter = start_sleep_process(dir.path());
         wait_for("first start", || restarter.pid().is_some());

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reused_address_resolves_to_its_owner_at_that_time() {
+    fn reused_address_resolves_to_the_member_that_had_it_at_the_given_time() {
         let mut addresses = AddressHistory::default();
         addresses.record(0, BTreeMap::from([(7, 1), (8, 2)]));
         addresses.record(100, BTreeMap::from([(7, 2), (9, 1)]));

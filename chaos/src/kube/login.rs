@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variable_is_found_in_any_container_by_preferred_name() {
+    fn env_lookup_searches_all_containers_and_tries_names_in_order_of_preference() {
         let set = serde_json::json!({ "spec": { "template": { "spec": { "containers": [
             { "name": "exporter" },
             { "name": "db", "env": [{ "name": "MYSQL_USER", "value": "a" }, { "name": "POSTGRES_USER", "value": "b" }] },

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listing_with_spaces_and_empty_lines_is_parsed() {
+    fn process_list_with_spaces_and_empty_lines_is_parsed() {
         let text = "31 (regent) S 30 31 9 0\n/regent-bin/regent\tsupervise\t--\tpostgres\t\n30 (a b) c) S 9 30\n\n";
         let all = parse_listing(text);
         assert_eq!(all.len(), 2);

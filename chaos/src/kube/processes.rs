@@ -172,14 +172,14 @@ mod tests {
     }
 
     #[test]
-    fn victim_is_topmost_server_or_supervisor_but_innermost_agent() {
+    fn kill_target_is_the_outermost_server_or_supervisor_process_or_the_innermost_agent() {
         assert_eq!(Victim::Server(EngineKind::Postgres).find(&pod()), Some(41));
         assert_eq!(Victim::Supervisor.find(&pod()), Some(30));
         assert_eq!(Victim::Agent.find(&pod()), Some(21));
     }
 
     #[test]
-    fn no_victim_is_found_in_a_pod_of_another_engine() {
+    fn no_server_process_is_found_in_a_pod_of_another_engine() {
         assert_eq!(Victim::Server(EngineKind::Mysql).find(&pod()), None);
     }
 }

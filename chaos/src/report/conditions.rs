@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn detect_reads_cores_memory_and_kernel_version() {
+    fn run_conditions_include_cores_memory_and_kernel_version() {
         let conditions = RunConditions::detect();
         assert!(conditions.cores > 0 && conditions.memory_mb > 0 && !conditions.kernel.is_empty(), "{conditions:?}");
     }

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn cancelled_wait_is_attributed_only_to_its_statement() {
+    async fn cancelled_sync_replication_wait_is_attributed_only_to_its_statement() {
         let _guard = tracing::subscriber::set_default(tracing_subscriber::registry().with(CancelledWaits));
         assert!(CancelledWaits::installed());
         let warned = CancelledWaits::watch(async {

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn interleaved_writable_samples_are_an_overlap() {
+    fn interleaved_samples_show_that_two_servers_were_writable_at_once() {
         let mut samples = Samples::default();
         samples.add(1, Some((10, 11)));
         samples.add(2, Some((12, 13)));

@@ -36,7 +36,7 @@ fn files(directory: &str, suffix: &str) -> BTreeMap<String, PathBuf> {
 }
 
 #[test]
-fn ci_plans_every_scenario_variant_for_at_least_one_seed_in_400() {
+fn every_scenario_variant_is_in_at_least_one_in_400_ci_plans() {
     for case in TABLE.cases() {
         let runs = PLANS.iter().flatten().filter(|other| **other == case).count();
         assert!(runs as u64 * 400 >= SEEDS, "{case} runs for {runs} of {SEEDS} seeds");
@@ -60,7 +60,7 @@ fn ci_plan_is_determined_by_the_seed() {
 }
 
 #[test]
-fn every_plan_tests_the_changed_code() {
+fn every_ci_plan_includes_a_scenario_for_the_changed_file() {
     for (path, expected) in [("agent/proxy/src/lib.rs", "proxy"), ("chaos/data/test_dns.py", "dns-outage")] {
         for seed in 0..100 {
             let plan = plan(&TABLE, seed, &[path.to_owned()]);

@@ -8,7 +8,7 @@ use regent_chaos::verdict::Verdict;
 use crate::common;
 
 #[test]
-fn stock_pools_recover_by_themselves_and_lose_nothing() {
+fn standard_connection_pools_recover_automatically_and_lose_no_writes() {
     let Some(_lock) = common::lock_and_build("live apps") else { return };
     let verdicts = common::engines().into_iter().map(|engine| {
         let mut apps = Command::new(env!("CARGO_BIN_EXE_regent-chaos"));

@@ -146,7 +146,7 @@ fn interrupted_demo_leaves_no_process_or_directory() {
 }
 
 #[test]
-fn up_prints_runnable_hint_and_is_cleaned_up_by_ctrl_c_or_down() {
+fn up_command_prints_a_runnable_hint_and_ctrl_c_or_down_removes_its_cluster() {
     let Some(_lock) = common::lock_and_build("cluster in the background") else { return };
     let Some(engine) = first_available_engine("cluster in the background") else { return };
     let mut up = ChaosCli::start(&["up"], engine);

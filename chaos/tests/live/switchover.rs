@@ -137,7 +137,7 @@ async fn write_until_error(mut session: Session, first: u64) -> Result<Vec<u64>>
 }
 
 #[test]
-fn a_switchover_is_refused_without_side_effects_or_closes_every_session_cleanly() {
+fn blocked_switchover_has_no_side_effects_and_successful_one_closes_sessions_cleanly() {
     let cluster = |engine| match engine {
         EngineKind::Postgres => {
             Cluster::builder(engine).profile(Profile::Default).server_setting("max_standby_streaming_delay", "5min")

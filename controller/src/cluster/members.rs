@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn primary_role_comes_from_the_slice_and_replica_roles_from_the_agents() {
+    fn primary_role_comes_from_the_endpoint_slice_and_replica_roles_from_the_agents() {
         let pods = [("db-0", "u0"), ("db-1", "u1"), ("db-2", "u2"), ("db-3", "u3")];
         let roles = View::roles(Some(&view(10, Some(10))), Some("u0"), &pods);
         let labels: Vec<&str> = roles.values().map(|role| role.as_str()).collect();
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn merge_prefers_the_leaders_view_and_takes_each_volume_from_its_agent() {
+    fn merged_view_prefers_the_raft_leader_and_takes_disk_usage_from_each_members_agent() {
         let volume = |free_bytes| Some(VolumeView { size_bytes: 100, free_bytes });
         let reply = |pod: usize, leader: Option<u64>| {
             let mut view = view(10, leader);
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn eviction_is_allowed_only_while_every_member_has_a_copy() {
+    fn eviction_needs_all_members_joined_and_running_unless_there_is_only_one_pod() {
         assert_eq!(view(10, Some(10)).evictable("db", 0, 3), 1);
         assert_eq!(view(10, Some(10)).evictable("db", 0, 4), 0, "db-3 has stopped");
         assert_eq!(view(10, Some(10)).evictable("db", 1, 3), 0);

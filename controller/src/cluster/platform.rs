@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_bugs_are_detected_despite_vendor_suffixes() {
+    fn kubernetes_versions_with_known_bugs_are_detected_despite_vendor_suffixes() {
         for broken in ["v1.35.0", "v1.35.3+k3s1", "v1.35.2-gke.1234000", "v1.31.0", "v1.30.4-eks-a737599"] {
             assert!(known_bug(broken).is_some(), "{broken}");
         }

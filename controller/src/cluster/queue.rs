@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_for_one_key_merge_into_the_earliest_time_and_greatest_depth() {
+    fn requests_for_one_key_merge_into_the_earliest_time_and_widest_reconcile_scope() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         queue.add(key("a"), now + DEBOUNCE, Depth::Janitor);
         queue.add(key("a"), now + DEBOUNCE * 2, Depth::Objects);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn running_key_waits_without_blocking_other_keys() {
+    fn request_for_a_key_being_reconciled_waits_without_blocking_other_keys() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         queue.add(key("a"), now, Depth::Objects);
         assert!(queue.next(now).is_some());

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_epoch_decides_between_slice_and_selector() {
+    fn service_selector_is_ignored_if_the_endpoint_slice_has_a_newer_epoch() {
         let with_pod = service(Some("10"), json!({ POD_NAME_LABEL: "db-1" }));
         assert_eq!(selected_pod(&with_pod, Some(&mark("9"))), Some("db-1"));
         assert_eq!(selected_pod(&with_pod, None), Some("db-1"));

@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_to_runs_once_per_value_and_does_not_trigger_an_old_annotation() {
+    fn each_value_of_the_restore_to_field_or_restore_annotation_starts_at_most_one_restore() {
         let mut database = database(json!({ "engine": "postgres", "restoreTo": "latest" }));
         let observed = healthy_state(&database);
         let reconcile = |database: &mut Database| {

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn adopt_and_return_need_a_single_replica() {
+    fn starting_or_undoing_an_adoption_requires_a_single_pod() {
         let set = |label: bool, mode: &str, replicas: i64| {
             let labels = if label { json!({ names::INJECT: names::ENABLED }) } else { json!({}) };
             json!({ "spec": { "replicas": replicas, "template": { "metadata": { "labels": labels, "annotations": { names::EXISTING_DATA: mode } } } } })

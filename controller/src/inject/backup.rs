@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn origin_is_a_repository_path_and_a_recovery_target() {
+    fn restore_source_is_parsed_into_repository_cluster_and_recovery_target() {
         let origin = |text: &str| parsed(&[(FROM, text)]).unwrap().origin.unwrap();
         let latest = origin("s3://b/shop/");
         assert_eq!(

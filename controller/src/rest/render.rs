@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn database_is_flattened_and_the_secret_is_decoded() {
+    fn response_flattens_the_database_object_and_decodes_the_connection_secret() {
         let object = json!({
             "metadata": { "name": "shop", "namespace": "prod", "resourceVersion": "7", "creationTimestamp": "2026-01-01T00:00:00Z" },
             "spec": { "engine": "mysql" }, "status": { "serving": "shop-0" },

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn client_with_a_stale_bundle_accepts_ten_years_of_rotations() {
+    fn client_with_a_day_old_ca_bundle_trusts_the_webhook_through_ten_years_of_rotations() {
         // The client's bundle is up to two half-day steps old, so the overlap must be one day.
         let ttl = Lifetimes { overlap: Duration::from_secs(86_400), ..Lifetimes::default() };
         let mut stored = next(&SecretData::new(), &hosts(), &ttl, at_day(0.0)).unwrap().unwrap();

@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_certificate_has_no_validity() {
+    fn malformed_certificate_yields_no_validity_period() {
         for junk in [&b""[..], b"0", b"\x30\x82", b"\x30\x03\x30\x01\x02", &[0xff; 64]] {
             assert_eq!(Validity::of(junk), None);
         }

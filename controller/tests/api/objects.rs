@@ -200,7 +200,7 @@ async fn nonzero_start_ordinal_is_refused_until_the_cluster_is_bootstrapped() {
 }
 
 #[tokio::test]
-async fn one_and_two_replicas_are_warned_about() {
+async fn stateful_set_with_one_or_two_replicas_gets_a_warning_event() {
     let Some(world) = world().await else { return };
     for (name, replicas, reason) in [("one", 1, "OneMember"), ("two", 2, "TwoMembers")] {
         let mut small = stateful_set_manifest(name);

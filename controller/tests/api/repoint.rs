@@ -30,7 +30,7 @@ async fn primary_service_selector(world: &World) -> Value {
 }
 
 #[tokio::test]
-async fn only_the_newest_primary_is_routed_and_labeled_after_each_mode_change() {
+async fn only_the_newest_primary_gets_traffic_and_the_primary_label_after_a_routing_mode_change() {
     let Some(world) = world().await else { return };
     let owner = world.create_stateful_set(stateful_set_manifest("db")).await;
     let (reconciler, key) = (world.reconciler(), world.reconcile_key("db"));

@@ -27,7 +27,7 @@ macro_rules! controls {
         $(#[test] fn $name() { assert_detected(Control::$control, &[$($invariant),+]); })+
 
         #[test]
-        fn every_control_has_a_test() {
+        fn every_detectable_negative_control_has_a_test() {
             let tested = [$(Control::$control),+];
             assert!(Control::DETECTED_BY_TESTS.iter().all(|control| tested.contains(control)));
         }

@@ -31,7 +31,7 @@ fn cluster_recovers_with_seeds_that_once_left_a_member_stuck() {
 /// A hung server ran a crashed agent's command late, and so acknowledged commits from outside the sync set (the synchronous
 /// replicas). The restarted agent once failed to notice that, so the primary locked the replica out and readmitted it forever.
 #[test]
-fn replica_set_to_acknowledge_by_crashed_agent_rejoins_sync_set() {
+fn replica_rejoins_sync_set_after_running_a_delayed_command_from_its_crashed_agent() {
     assert_eq!(run(Options::from_seed(1_398_144_988)).violation, None, "regent-sim --seed 1398144988 --trace");
 }
 

@@ -66,7 +66,7 @@ fn ack_from_a_never_promoted_member_is_caught() {
 }
 
 #[test]
-fn promotion_that_never_served_causes_no_conflict() {
+fn promoted_member_without_acknowledged_writes_causes_no_violation() {
     assert_eq!(count_violations(&[1, 3, 2], &[ack(1, 1, 2), ack(2, 3, 4)]), 0);
     assert_eq!(count_violations(&[1, 3, 2], &[ack(1, 1, 2), ack(3, 0, 9), ack(2, 3, 4)]), 0, "m3 may have acked in between");
 }

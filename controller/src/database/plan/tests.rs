@@ -67,7 +67,7 @@ pub(in crate::database) fn condition_summary(plan: &Plan, type_: &str) -> String
 }
 
 #[test]
-fn new_database_gets_its_objects_and_an_up_to_date_database_gets_no_steps() {
+fn plan_creates_the_objects_of_a_new_database_and_is_empty_for_an_up_to_date_one() {
     let postgres = database(json!({ "engine": "postgres" }));
     let first = plan(&postgres, &ObservedState::default(), NOW);
     let summary = |step: &Step| match step {
@@ -86,7 +86,7 @@ fn new_database_gets_its_objects_and_an_up_to_date_database_gets_no_steps() {
 }
 
 #[test]
-fn a_database_is_not_settled_until_its_replicas_are_in_their_service() {
+fn settled_condition_is_false_while_a_replica_pod_lacks_its_role_label() {
     let database = database(json!({ "engine": "postgres" }));
     let observed = ObservedState { unlabelled: vec!["shop-1".to_owned()], ..healthy_state(&database) };
     assert_eq!(condition_summary(&plan(&database, &observed, NOW), "Settled"), "False RollingOut");
@@ -401,7 +401,7 @@ fn claims_record_their_data_version_and_other_major_versions_are_refused() {
 }
 
 #[test]
-fn custom_settings_annotation_keeps_the_durability() {
+fn custom_settings_annotation_is_merged_with_the_durability_from_the_spec() {
     let pod = json!({ "metadata": { "annotations": { "regent.dev/settings": r#"{"lease_ms":9000}"# } } });
     let strict = database(json!({ "engine": "mysql", "durability": "strict", "pod": pod }));
     let Some(Step::Apply(set)) = plan(&strict, &ObservedState::default(), NOW).steps.pop() else { panic!("no StatefulSet") };

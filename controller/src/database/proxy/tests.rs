@@ -40,7 +40,7 @@ fn enabling_the_proxy_does_not_change_the_members() {
 }
 
 #[test]
-fn a_new_image_waits_for_the_maintenance_window() {
+fn proxy_image_update_waits_for_the_maintenance_window() {
     let upgraded = proxied_database(&json!({ "restarts": "Sun 02:00-05:00", "proxy": { "image": "regent:2" } }));
     assert_eq!(plan(&upgraded, &running_state(), THURSDAY), (vec![], Ok(())));
     let (steps, _) = plan(&upgraded, &running_state(), SUNDAY);

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn origin_recorded_on_a_claim_applies_only_to_its_own_database() {
+    fn restore_source_recorded_on_a_volume_claim_applies_only_to_its_own_database() {
         let mut new = Database::new("copy", serde_json::from_value(json!({ "engine": "mysql", "storage": "1Gi" })).unwrap());
         new.metadata.uid = Some("n".to_owned());
         let mut backup = Backup::new("noon", BackupSpec { database: "shop".to_owned(), ..BackupSpec::default() });

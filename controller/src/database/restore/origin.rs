@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn source_database_resolves_to_its_repository_or_gives_the_reason() {
+    fn source_database_resolves_to_its_backup_repository_or_a_descriptive_error() {
         let (new, mut shop) = (database("copy", "mysql"), database("shop", "mysql"));
         let from = |at: &str| Origin { database: Some("shop".to_owned()), at: Some(at.to_owned()), ..Origin::default() };
         assert!(resolve(&new, &from("now"), &shop, None, &[]).is_err_and(|error| error.contains("no backups")));

@@ -27,7 +27,7 @@ mod tests {
     use crate::database::plan::{Step, plan};
 
     #[test]
-    fn a_database_with_deleted_claims_is_not_redundant_and_is_not_stopped() {
+    fn deleted_volume_claims_make_the_redundant_condition_false_and_block_stopping() {
         let (mut database, now) = (database(json!({ "engine": "postgres" })), "2026-11-21T10:00:00Z");
         let mut observed = healthy_state(&database);
         observed.set.as_mut().unwrap().members = 3;

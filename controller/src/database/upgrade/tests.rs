@@ -153,7 +153,7 @@ fn single_server_gets_the_new_version_if_its_data_is_too_new_for_the_old_one() {
 }
 
 #[test]
-fn a_version_whose_servers_never_ran_can_be_corrected() {
+fn mistyped_version_can_be_lowered_if_no_server_ever_started() {
     let (mut database, mut observed) = before_upgrade(json!({}));
     (observed.view, observed.set.as_mut().unwrap().version) = (None, "97".to_owned());
     observed.trouble = Some("pod shop-0, container database: ErrImagePull".to_owned());

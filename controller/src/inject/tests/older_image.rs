@@ -42,7 +42,7 @@ fn older_binaries_are_mounted_in_every_container_that_starts_a_server() {
 }
 
 #[test]
-fn needless_or_empty_older_image_is_refused() {
+fn older_image_annotation_is_refused_if_empty_not_postgres_or_the_same_major_version() {
     let mut other = mysql_pod();
     other["metadata"]["annotations"] = json!({ "regent.dev/older-image": "mysql:8.0" });
     assert!(refusal(&other).to_string().contains("only PostgreSQL"));

@@ -301,7 +301,7 @@ fn shared_process_namespace_causes_a_warning() {
 }
 
 #[test]
-fn install_container_checks_for_existing_data_unless_the_annotation_is_leave() {
+fn install_container_checks_for_existing_data_unless_disabled_by_annotation() {
     let install = |pod: &Value| injected(pod)["spec"]["initContainers"][0].clone();
     let mut pod = mysql_pod();
     pod["spec"]["containers"][0]["volumeMounts"][0]["subPath"] = json!("mysql");
@@ -379,7 +379,7 @@ fn image_variables_are_passed_to_the_agent_unchanged() {
 }
 
 #[test]
-fn file_variable_is_ignored_if_a_mount_shares_only_a_name_prefix() {
+fn password_file_variable_is_ignored_if_its_path_only_shares_a_prefix_with_a_mount() {
     let mut pod = mysql_pod();
     let container = &mut pod["spec"]["containers"][0];
     container["env"] = json!([{ "name": "MYSQL_ROOT_PASSWORD_FILE", "value": "/secrets/root" }]);

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_cannot_change_the_user() {
+    fn token_renewal_cannot_change_the_user() {
         let renewal = check(&json!({}), ExpectedClaim::Nonce("n")).unwrap().renewal.unwrap();
         let renews = |user: &str| check(&json!({ "sub": user, "nonce": null }), ExpectedClaim::Subject(&renewal.subject)).is_ok();
         assert!(renews("ada") && !renews("bob"));

@@ -83,7 +83,7 @@ fn after_rehearsal() -> (Database, ObservedState) {
 }
 
 #[test]
-fn last_pod_rehearses_and_a_confirmation_starts_the_upgrade_once() {
+fn upgrade_is_rehearsed_on_the_last_pod_and_starts_exactly_once_after_confirmation() {
     let (mut database, mut observed) = before_upgrade();
     reconcile(&mut database, &mut observed);
     assert_eq!(rollout_state(&observed), ("18", 2, true));
@@ -121,7 +121,7 @@ fn last_pod_rehearses_and_a_confirmation_starts_the_upgrade_once() {
 }
 
 #[test]
-fn killed_rehearsal_is_reported_and_retried_daily() {
+fn killed_upgrade_rehearsal_is_reported_and_retried_daily() {
     let (mut database, mut observed) = before_upgrade();
     reconcile(&mut database, &mut observed);
     observed.renewed = [2].into();
