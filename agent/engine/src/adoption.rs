@@ -2,7 +2,7 @@
 //! reach.
 //!
 //! ```text
-//!   temporary server ─► wait_until_up ─► accounts and tables, unlogged ─► one logged write ─► clean stop
+//!   temporary server ─► wait_until_up ─► accounts and tables, with the binlog off ─► one write for a first GTID ─► clean stop
 //! ```
 
 use std::time::Duration;

@@ -63,7 +63,7 @@ pub(crate) struct Mysql {
     /// `None` if the login cannot be repeated.
     credential: Option<Credential>,
     registration: Registration,
-    /// The lookup of stored programs. Set from the capture of the session's state until the session runs again.
+    /// The pending query for how stored programs affect session state. `capture` starts it, and `resume` takes its result.
     program_lookup: Option<Lookup>,
 }
 

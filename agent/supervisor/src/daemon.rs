@@ -57,7 +57,7 @@ pub(crate) struct Setup {
     /// Optional features that the operating system denied.
     pub(crate) denied_features: Vec<String>,
     pub(crate) oom_score_adj: Option<i32>,
-    /// Whether a parent supervisor process runs outside the PID namespace. Standard output breaks when that parent dies.
+    /// Whether a parent supervisor process runs outside the PID namespace. Polling standard output detects its exit.
     pub(crate) has_outer_process: bool,
     /// Whether this is the first process of a container, as the server's own user.
     pub(crate) in_container: bool,
@@ -248,7 +248,7 @@ impl Daemon {
         [server, job, shutdown, suspension].into_iter().flatten().min()
     }
 
-    /// Whether no server or tool is running.
+    /// Whether neither the server nor a job's process is running.
     fn is_idle(&self) -> bool {
         self.server.is_none() && !self.job.as_ref().is_some_and(Job::has_process)
     }

@@ -100,7 +100,7 @@ impl Reconciler {
         Ok(Some(if is_shrinking || roles_pending || still_serving { FAST_REQUEUE } else { IDLE_REQUEUE }))
     }
 
-    /// Loads the cluster's CA from its ConfigMap (the bootstrap record).
+    /// Loads the cluster's CA from its ConfigMap.
     async fn load_trust(&self, blueprint: &Blueprint) -> Result<Trust, ApiError> {
         let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let name = blueprint.cluster.shared();

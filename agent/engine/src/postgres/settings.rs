@@ -3,13 +3,13 @@
 //! ```text
 //!   pg_hba.conf             written by Regent: admits the local agent and the replicas, and for clients has the line
 //!                             host @regent_clients all all md5 (which accepts MD5 and SCRAM passwords)
-//!                           or custom rules ([`super::hba`]), behind the line
+//!                           or custom rules ([`super::hba`]), preceded by the line
 //!                             host @regent_shut all all reject
 //!   regent_clients          one word: "regent-closed" (no such database) or "all"; reset at every start
 //!   regent_shut             one word for the reject line: "all" blocks clients, "regent-open" admits them
-//!   regent.conf             the settings file: regent_tls.conf ([`super::tls`]), postgresql.conf, then regent_receiver.conf
+//!   regent.conf             includes, in order, regent_tls.conf ([`super::tls`]), postgresql.conf and regent_receiver.conf
 //!   regent_receiver.conf    primary_conninfo; emptied at every start, so the server is detached (has no upstream)
-//!   postgresql.auto.conf    the sync rule (synchronous_standby_names); emptied at every start
+//!   postgresql.auto.conf    synchronous_standby_names; emptied at every start
 //!   regent.pgpass           the replication password, so that it is in no setting, statement or log
 //!   standby.signal          every start is a start as a standby; only a promotion makes a primary
 //! ```

@@ -1,4 +1,4 @@
-//! Actions that need no order from the coordinator: replication, rewind, reclone, crash and start.
+//! Actions that need no command from the coordinator: replication, rewind, reclone, crash and start.
 
 use super::state::{DataState, DurableRecord, Server, SyncStep, SyncView, bit, common_prefix, is_prefix};
 use super::{DataModel, Steps, orders};

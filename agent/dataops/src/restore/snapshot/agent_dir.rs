@@ -42,7 +42,7 @@ pub(super) fn reset(agent_dir: &Path, data: &Path, id: &str) -> anyhow::Result<(
     create(&new, id)
         .and_then(|()| fs::rename(&new, agent_dir))
         .with_context(|| format!("cannot create {}", agent_dir.display()))?;
-    // Another user's private files remain until that user runs `regent folder`.
+    // Another user's private files remain until an init container of that user removes them (`regent folder`).
     if fs::remove_dir_all(&old).is_err_and(|error| error.kind() != ErrorKind::NotFound) {
         println!("{} belongs to another user, who may remove it.", old.display());
     }
