@@ -356,6 +356,17 @@ impl Consensus {
         self.inner.peers.call(to, &request, timeout).boxed().await
     }
 
+    /// Sends a request that is not part of the failover protocol to [`crate::PeerHandler::handle_operation`] of another agent. An
+    /// older agent refuses it with 404.
+    pub async fn call_operation(
+        &self,
+        to: MemberId,
+        request: &serde_json::Value,
+        timeout: Duration,
+    ) -> Result<serde_json::Value, CallError> {
+        Box::pin(self.inner.peers.call_operation(to, request, timeout)).await
+    }
+
     /// Requests a copy of another agent's data directory. `timeout` applies only until the stream starts.
     pub async fn fetch_clone(&self, from: MemberId, timeout: Duration) -> Result<CloneStream, CallError> {
         self.inner.peers.fetch_clone(from, timeout).await

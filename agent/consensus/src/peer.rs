@@ -48,6 +48,11 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// handles it.
     async fn handle(&self, from: MemberId, request: PeerRequest) -> PeerReply;
 
+    /// Answers [`crate::Consensus::call_operation`] from a current member. `None` means that this agent has no such operations.
+    async fn handle_operation(&self, _from: MemberId, _request: serde_json::Value) -> Option<serde_json::Value> {
+        None
+    }
+
     /// Starts streaming a clone of the data directory to `from`, in chunks of any size. The channel's capacity limits the memory
     /// use. The call is never cancelled, so it needs its own deadline. The channel closes if the receiver disconnects.
     ///

@@ -25,6 +25,7 @@ pub mod backup;
 pub mod builds;
 pub mod capture;
 pub mod compat;
+pub mod configuration;
 pub mod coordinator;
 pub mod counts;
 pub mod errant;

@@ -28,6 +28,7 @@ mod operation;
 mod orders;
 mod outage;
 mod outcomes;
+mod planned_restart;
 mod process;
 mod reclone;
 mod record;
@@ -104,6 +105,8 @@ pub struct Member {
     pub(crate) startup_exit_reason: Option<String>,
     /// The starting server has replayed all its WAL and waits for more.
     pub(crate) needs_wal: bool,
+    /// A rolling restart has reached this member.
+    restart_requested: bool,
     /// A failover began while this server was starting.
     pub(crate) failover_pending: bool,
     pub(crate) admit_not_before: Option<Clocks>,
@@ -225,6 +228,7 @@ impl Member {
             follow_failures: 0,
             startup_exit_reason: None,
             needs_wal: false,
+            restart_requested: false,
             failover_pending: false,
             admit_not_before: None,
             drain_since: None,

@@ -70,6 +70,14 @@ reasons! {
         "Read the logged reason. systemd or the kubelet restarts the agent.";
     ClusterStopped: "The cluster was stopped with `regentctl stop`.",
         "Run `regentctl start`.";
+    RestartPending: "A changed parameter takes effect only when the server restarts.",
+        "Run `regentctl restart`.";
+    RollingRestart: "`regentctl restart` restarted the primary in place.",
+        "No action is needed.";
+    ConfigNotApplied: "A member cannot use the newest configuration, and keeps its previous values.",
+        "Remove the cause that the message names, or run `regentctl config rollback`.";
+    HostAccessNeeded: "The request could run commands or reach files on the hosts, which an API token alone must not allow.",
+        "Run the command as root on a database member, or pass `--admin-password-file`.";
     DataTooNew: "A newer server version has changed the data directory.",
         "Run the newer version again, or reclone the member.";
     DataMismatch: "A table on this replica differs from the primary's.",

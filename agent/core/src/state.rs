@@ -7,6 +7,7 @@ mod branch_points;
 mod command;
 mod history;
 mod members;
+mod operations;
 mod restoring;
 mod standby;
 mod stop;
@@ -17,6 +18,7 @@ use std::time::Duration;
 pub use branch_points::BranchPoints;
 pub use command::{Applied, Command, PromotionDecision, Rejection, SyncChange};
 pub use members::QUORUM_LOSS_GAP;
+pub use operations::{MemberRestart, Operations, OperationsUpdate, RollingRestart};
 pub use restoring::{PreRestoreData, Restoring};
 use serde::{Deserialize, Serialize};
 pub use standby::{HandedOver, last_cutover};
@@ -103,6 +105,9 @@ pub struct ClusterState {
     pub before: Option<PreRestoreData>,
     /// Promotions and abandoned switchovers, oldest first, at most [`HISTORY_MAX`].
     pub history: VecDeque<HistoryEntry>,
+    /// The cluster configuration and the rolling restart.
+    #[serde(default, skip_serializing_if = "Operations::is_unused")]
+    pub operations: Operations,
 }
 
 /// The identity of a cluster, set at bootstrap.

@@ -9,6 +9,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
+use serde_json::Value;
 use tokio::sync::Notify;
 
 use super::clone_stream::CloneStream;
@@ -81,6 +82,23 @@ impl Peers {
             Ok(reply) => Ok(reply),
             Err(error) => Err(CallError::Broken { to, reason: format!("decode the reply: {error}") }),
         }
+    }
+
+    /// Uses a connection of its own, because an operation may take many seconds and must not occupy one that lease renewals need.
+    pub(crate) async fn call_operation(&self, to: MemberId, request: &Value, timeout: Duration) -> Result<Value, CallError> {
+        let link = Link::new(
+            to,
+            TrafficClass::Control,
+            self.tls.clone(),
+            Arc::clone(&self.address_book),
+            self.dead_peer_timeout,
+            Arc::default(),
+        );
+        let HttpReply { status, body } = link.exchange("/operation", Bytes::from(request.to_string()), timeout).await?;
+        if status != StatusCode::OK {
+            return Err(CallError::Refused { to, reason: format!("{status}: {}", truncated_text(&body)) });
+        }
+        serde_json::from_slice(&body).map_err(|error| CallError::Broken { to, reason: format!("decode the reply: {error}") })
     }
 
     /// Asks another agent for a copy of its data directory.

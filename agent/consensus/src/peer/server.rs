@@ -87,6 +87,7 @@ enum RequestKind {
     Raft,
     Control,
     CloneData,
+    Operation,
 }
 
 struct Caller {
@@ -189,6 +190,7 @@ impl Server {
         let kind = match path.as_str() {
             "/control" => RequestKind::Control,
             "/donation" => RequestKind::CloneData,
+            "/operation" => RequestKind::Operation,
             _ => RequestKind::Raft,
         };
         if kind != RequestKind::Control
@@ -205,6 +207,12 @@ impl Server {
         match (request.method(), path.as_str()) {
             (&Method::POST, "/control") => {
                 json(&self.handle_control(from, read_json(request, CONTROL_BODY_MAX).await?, timeout).await)
+            }
+            (&Method::POST, "/operation") => {
+                match self.handler.handle_operation(from, read_json(request, CONTROL_BODY_MAX).await?).await {
+                    Some(reply) => json(&reply),
+                    None => Err((StatusCode::NOT_FOUND, format!("no {path} here"))),
+                }
             }
             (&Method::GET, "/donation") => {
                 let slot = self.budgets.clone_permit(self.quota_id(from));

@@ -49,7 +49,7 @@ impl Coordinator {
         let Some(replacement) = self.replacement.as_ref() else { return };
         let candidates = self.candidates(now, replacement);
         let verdict = choose(&self.state, &candidates, replacement.target, self.primary_position());
-        let wait_for_target = replacement.target.is_some_and(|to| {
+        let wait_for_target = replacement.target.filter(|to| *to != replacement.former_primary).is_some_and(|to| {
             (!self.has_caught_up(to) || replacement.is_applying(to))
                 && !replacement.member_refusals.contains_key(&to)
                 && now.at_least_since(replacement.started) < SWITCHOVER_TIMEOUT

@@ -148,7 +148,7 @@ impl Coordinator {
     pub fn switchover_obstacle(&self, now: Clocks, to: Option<MemberId>) -> Option<String> {
         let Some(primary) = self.state.primary.as_ref() else { return Some("there is no primary".to_owned()) };
         if to == Some(primary.member) {
-            return Some(format!("{} is the primary", primary.member));
+            return (!self.state.plans_restart_in_place(primary.member)).then(|| format!("{} is the primary", primary.member));
         }
         // A handover to another cluster has the same preconditions as a switchover without a named target.
         let is_handover = to.is_some_and(MemberId::is_source);

@@ -34,7 +34,7 @@ impl Coordinator {
 
     /// Whether the former primary is preferred to `chosen`, for a bounded time, because:
     /// * it was promoted only recently (anti-flapping);
-    /// * a switchover named another target;
+    /// * a switchover named another target, or the former primary itself;
     /// * a stopped cluster is starting;
     /// * `chosen` is too new for some replica to follow;
     /// * `chosen` has known incorrect rows.

@@ -18,6 +18,7 @@ impl Member {
             self.update_receiver_sync_version();
             self.check_incarnation();
             self.handle_mismatch();
+            self.drive_planned_restart(now);
             if self.running_op.is_none()
                 && self.supervisor.is_some()
                 && let Some(op) = self.next_op(now)

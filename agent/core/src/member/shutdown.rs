@@ -57,7 +57,8 @@ impl Member {
     /// Whether the report says that the member is shutting down. From a primary this starts a switchover, so a primary says so
     /// only after the preflight checks.
     pub(super) fn reports_shutdown(&self) -> bool {
-        self.shutdown_request.is_some() || (self.shutdown.request_expected && self.writable_epoch().is_none())
+        self.shutdown_request.is_some()
+            || ((self.shutdown.request_expected || self.restart_requested) && self.writable_epoch().is_none())
     }
 
     /// Whether the cluster is stopped. Ignores a `regentctl stop` from an earlier epoch, which a restarted agent sees until its

@@ -78,6 +78,7 @@ impl ClusterState {
             Command::EndRestore { number } => Ok(self.end_restore(number)),
             Command::RetireMember { id } => self.retire_member(id),
             Command::RemoveMember { id } => self.remove_member(id),
+            Command::UpdateOperations(update) => self.operations.apply(*update),
         }
     }
 

@@ -151,6 +151,8 @@ pub enum Command {
     RemoveMember {
         id: MemberId,
     },
+    /// Older agents cannot apply it.
+    UpdateOperations(Box<super::OperationsUpdate>),
 }
 
 /// The decision to promote a member, with its evidence.
@@ -291,6 +293,7 @@ impl fmt::Display for Command {
             Self::EndRestore { number } => write!(f, "cancel restore {number}"),
             Self::RetireMember { id } => write!(f, "retire {id}"),
             Self::RemoveMember { id } => write!(f, "remove {id}"),
+            Self::UpdateOperations(_) => f.write_str("configuration or rolling restart"),
         }
     }
 }

@@ -29,9 +29,10 @@ impl ClusterState {
 }
 
 impl HistoryEntry {
-    /// Whether `regentctl start` promoted the same primary again. That is not a failover.
+    /// Whether `regentctl start` or `regentctl restart` promoted the same primary again. That is not a failover.
     #[must_use]
     pub fn is_planned_start(&self) -> bool {
-        self.reason == PromotionReason::Restart && Reason::ClusterStopped.is_in(&self.why)
+        self.reason == PromotionReason::Restart
+            && (Reason::ClusterStopped.is_in(&self.why) || Reason::RollingRestart.is_in(&self.why))
     }
 }
