@@ -68,7 +68,7 @@ pub use launch::command_as;
 pub use old_binaries::OLD_BINARIES_DIR;
 pub use options::{Namespace, Options};
 pub use tail::Tail;
-pub use tools::{COPY_BY_SQL, INIT_SCRIPTS};
+pub use tools::{COPY_BY_SQL, INIT_SCRIPTS, check_arguments};
 
 /// Runs the supervisor until it is told to exit. Called once, by the main thread, before any other thread exists: a
 /// parent-death signal is bound to the thread that starts a process, and a process with threads cannot change its namespaces.

@@ -1,41 +1,40 @@
-//! Writes supervisor and server output to standard error from a separate thread, so that a full pipe blocks nothing else.
+//! Writes supervisor and server output to standard error, and to rotated files if a log directory is set.
+
+mod rotating_file;
+mod sink;
 
 use std::cell::RefCell;
-use std::io::Write;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::Duration;
+
+use rotating_file::RotatingFile;
+use sink::Sink;
 
 use crate::error::Error;
 use crate::tail::Tail;
 
 /// Bytes of recent output kept for the web console. Even fully JSON-escaped, they fit in one line of the agent protocol.
 const RECENT_MAX: usize = 64 << 10;
+/// Variables instead of flags, so that the systemd unit still starts an older binary after a downgrade.
+const DIRECTORY_VAR: &str = "REGENT_SERVER_LOG_DIR";
+const FILE_SIZE_VAR: &str = "REGENT_SERVER_LOG_MB";
+const DEFAULT_FILE_MB: u32 = 32;
 
-/// Chunks beyond this queue length are dropped.
-const QUEUE_MAX: usize = 256;
-
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// A non-blocking handle to standard error.
+/// A log that never blocks its caller.
 #[derive(Debug)]
 pub(crate) struct Log {
-    chunks: SyncSender<Vec<u8>>,
-    writer_done: Receiver<()>,
+    sinks: Vec<Sink>,
     recent: RefCell<Tail>,
 }
 
 impl Log {
     pub(crate) fn start() -> Result<Self, Error> {
-        let (chunks, queue) = sync_channel::<Vec<u8>>(QUEUE_MAX);
-        let (done_sender, writer_done) = sync_channel(1);
-        let body = move || {
-            while let Ok(chunk) = queue.recv() {
-                let _ = std::io::stderr().write_all(&chunk);
-            }
-            let _ = done_sender.send(());
-        };
-        crate::thread::start("log", body)?;
-        Ok(Self { chunks, writer_done, recent: RefCell::new(Tail::new(RECENT_MAX)) })
+        let mut sinks = vec![Sink::start(std::io::stderr())?];
+        if let Some(directory) = std::env::var_os(DIRECTORY_VAR).filter(|directory| !directory.is_empty()) {
+            let size =
+                std::env::var(FILE_SIZE_VAR).map_or(Some(DEFAULT_FILE_MB), |size| size.parse().ok().filter(|size| *size > 0));
+            let size = size.ok_or_else(|| Error::Options(format!("{FILE_SIZE_VAR} must be a positive whole number")))?;
+            sinks.push(Sink::start(RotatingFile::new(directory.as_ref(), u64::from(size) << 20))?);
+        }
+        Ok(Self { sinks, recent: RefCell::new(Tail::new(RECENT_MAX)) })
     }
 
     /// Logs one line from the supervisor.
@@ -46,7 +45,7 @@ impl Log {
     /// Forwards the server's output unchanged.
     pub(crate) fn forward(&self, chunk: Vec<u8>) {
         self.recent.borrow_mut().push(&chunk);
-        let _ = self.chunks.try_send(chunk);
+        self.sinks.iter().for_each(|sink| sink.push(&chunk));
     }
 
     /// The last lines, across runs of the server.
@@ -56,7 +55,6 @@ impl Log {
 
     /// Waits briefly for the queued output to be written.
     pub(crate) fn close(self) {
-        drop(self.chunks);
-        let _ = self.writer_done.recv_timeout(FLUSH_TIMEOUT);
+        self.sinks.into_iter().for_each(Sink::close);
     }
 }

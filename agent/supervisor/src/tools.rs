@@ -32,6 +32,13 @@ pub(crate) fn arguments(tool: Tool, args: &[String]) -> Vec<String> {
     ["-c", script, "regent"].map(str::to_owned).into_iter().chain(args.iter().cloned()).collect()
 }
 
+/// The arguments with which `bash` carries out [`crate::protocol::Rpc::CheckServer`] for the `server` command.
+#[must_use]
+pub fn check_arguments(run_dir: &Path, data_dir: &Path, server: &[String], args: &[String]) -> Vec<String> {
+    let script = ["-c", include_str!("check_server.sh"), "regent"].map(str::to_owned);
+    [&script, &[run_dir.display().to_string(), data_dir.display().to_string(), server.len().to_string()], server, args].concat()
+}
+
 /// The PATH for a tool, which may start other tools.
 pub(crate) fn path(options: &Options, tool: Tool) -> String {
     let dirs: Vec<String> = dirs(options, tool).iter().map(|dir| dir.display().to_string()).collect();

@@ -112,13 +112,11 @@ impl Job {
 impl Daemon {
     /// Handles `Rpc::Run`: starts the job, unless another job is running.
     pub(super) fn run_job(&mut self, ticket: Ticket, job: protocol::Job) -> Result<(), Error> {
-        if self.job.is_some() {
-            return Err(Error::Refused("another job is running, or the server is starting".to_owned()));
-        }
+        self.require_no_job()?;
         let task = match job {
             protocol::Job::Tool { tool, args, env, secrets, stdout, stdin, timeout_ms } => {
                 let timeout = Duration::from_millis(timeout_ms);
-                let call = ToolCall { tool, args, env, stdout, stdin, timeout };
+                let call = ToolCall { tool, args: tools::arguments(tool, &args), env, stdout, stdin, timeout };
                 return self.prepare_tool(ticket, call, secrets);
             }
             protocol::Job::Place { .. }
@@ -148,6 +146,30 @@ impl Daemon {
         self.job = Some(Job::Files { ticket });
         self.worker.submit(task);
         Ok(())
+    }
+
+    /// Handles `Rpc::CheckServer`.
+    pub(super) fn check_server(
+        &mut self,
+        ticket: Ticket,
+        args: &[String],
+        env: Vec<(String, String)>,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        self.require_no_job()?;
+        let options = &self.setup.options;
+        let old_server = crate::old_binaries::bin_dir(options).map(|dir| vec![dir.join("postgres").display().to_string()]);
+        let args =
+            tools::check_arguments(&options.run_dir, &options.data_dir, old_server.as_ref().unwrap_or(&options.command), args);
+        // `InitScripts` selects `bash` as the program.
+        self.prepare_tool(ticket, ToolCall { tool: Tool::InitScripts, args, env, stdout: None, stdin: None, timeout }, Vec::new())
+    }
+
+    fn require_no_job(&self) -> Result<(), Error> {
+        match self.job {
+            Some(_) => Err(Error::Refused("another job is running, or the server is starting".to_owned())),
+            None => Ok(()),
+        }
     }
 
     fn prepare_tool(&mut self, ticket: Ticket, call: ToolCall, secrets: Vec<FileContent>) -> Result<(), Error> {
@@ -202,7 +224,7 @@ impl Daemon {
 
     fn start_tool(&self, ticket: Ticket, call: &ToolCall) -> Result<ToolRun, Error> {
         let program = tools::find(&self.setup.options, call.tool)?;
-        let args = tools::arguments(call.tool, &call.args);
+        let args = call.args.clone();
         let mut spec =
             LaunchSpec { args, stdin: call.stdin.clone(), stdout: call.stdout.clone(), ..self.base_launch_spec(program) };
         if call.tool == Tool::PgUpgrade {

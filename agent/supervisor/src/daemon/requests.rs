@@ -62,6 +62,9 @@ impl Daemon {
             Rpc::Suspend { epoch } => self.switch.suspend(epoch).map(|()| Some(RpcReply::Ok)),
             Rpc::Disarm { epoch } => self.switch.disarm(epoch).map(|()| Some(RpcReply::Ok)),
             Rpc::Run(job) => self.run_job(ticket, job).map(|()| None),
+            Rpc::CheckServer { args, env, timeout_ms } => {
+                self.check_server(ticket, &args, env, Duration::from_millis(timeout_ms)).map(|()| None)
+            }
             Rpc::CancelJob => {
                 if let Some(job) = self.job.as_mut().filter(|job| !matches!(job, Job::Starting { .. })) {
                     job.cancel();
@@ -147,6 +150,7 @@ impl Daemon {
             expects_spaces: true,
             sees_crowds: true,
             has_diagnostics: true,
+            checks_server: true,
             can_suspend: self.can_suspend(),
             suspended: state.suspension.is_some(),
             expiry: state.armed.map(|arm| arm.expiry).unwrap_or_default(),

@@ -146,6 +146,9 @@ pub struct Hello {
     /// Whether it supports [`super::Rpc::Log`] and [`super::Rpc::Usage`].
     #[serde(default)]
     pub has_diagnostics: bool,
+    /// Whether it supports [`super::Rpc::CheckServer`].
+    #[serde(default)]
+    pub checks_server: bool,
     /// Whether it can suspend the server. Otherwise [`super::Expiry::Suspend`] kills.
     #[serde(default)]
     pub can_suspend: bool,

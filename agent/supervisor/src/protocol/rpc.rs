@@ -94,6 +94,13 @@ pub enum Rpc {
     Usage,
     /// Stops the supervisor itself: refused while the server runs.
     Exit,
+    /// Has the server's binary validate its options without touching the data. It runs as a job.
+    CheckServer {
+        /// The engine, then the server's options.
+        args: Vec<String>,
+        env: Vec<(String, String)>,
+        timeout_ms: u64,
+    },
 }
 
 /// How the supervisor fences the server when the lease expires.
