@@ -49,12 +49,15 @@ use tokio::task::JoinHandle;
 
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
+use crate::live_config::LiveConfig;
+use crate::mysql_family::parameters::Administrator;
 use crate::mysql_family::session::{Call, PersistentConnection, Session, SessionGuard, SqlError, Target};
 use crate::mysql_family::{commit_throttle, connection_reserve, events, external_files, log_retention};
 
 /// The local MariaDB server.
 pub struct Mariadb {
     pub(crate) config: Config,
+    admin: Administrator,
     /// For commands, one at a time.
     control: Arc<PersistentConnection>,
     /// For status queries, so that a blocked command does not delay them.
@@ -107,6 +110,12 @@ impl Mariadb {
         let persistent = || PersistentConnection::new(target(config.admin_port).unlogged());
         let binlog_write_mutex = Arc::default();
         Ok(Self {
+            admin: Administrator {
+                kind: EngineKind::Mariadb,
+                live: LiveConfig::new(&config),
+                target: target(config.admin_port).unlogged(),
+                arguments: |config| launch::start(config).args,
+            },
             control: Arc::new(persistent()),
             monitor: persistent(),
             probe: persistent(),

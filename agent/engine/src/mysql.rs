@@ -59,6 +59,8 @@ use crate::config::{Config, Secret, other_engine_files};
 use crate::error::{EngineError, Fault};
 use crate::examine::SourceProfile;
 use crate::host::Host;
+use crate::live_config::LiveConfig;
+use crate::mysql_family::parameters::Administrator;
 use crate::mysql_family::profiler::MysqlProfiler;
 use crate::mysql_family::session::{Call, PersistentConnection, SessionGuard, Target};
 use crate::mysql_family::{
@@ -80,6 +82,7 @@ const AGENT: &str = "regent";
 /// The local MySQL server.
 pub struct Mysql {
     pub(crate) config: Config,
+    admin: Administrator,
     control: PersistentConnection,
     status: PersistentConnection,
     unlogged: PersistentConnection,
@@ -119,6 +122,12 @@ impl Mysql {
         let admin_port = Target::new("127.0.0.1", config.admin_port, AGENT, &config.admin_password);
         let unlogged = admin_port.clone().unlogged();
         Ok(Self {
+            admin: Administrator {
+                kind: EngineKind::Mysql,
+                live: LiveConfig::new(&config),
+                target: unlogged.clone(),
+                arguments: |config| settings::arguments(config, Acknowledge::Disk),
+            },
             control: PersistentConnection::new(admin_port.clone()),
             status: PersistentConnection::new(admin_port.clone()),
             unlogged: PersistentConnection::new(unlogged.clone()),
@@ -163,6 +172,10 @@ impl DatabaseEngine for Mysql {
         EngineKind::Mysql
     }
 
+    fn administration(&self) -> Option<&dyn Administration> {
+        Some(&self.admin)
+    }
+
     fn wal_recovery(&self) -> Option<&dyn WalRecovery> {
         None
     }
@@ -196,7 +209,8 @@ impl Lifecycle for Mysql {
     }
 
     fn start_request(&self) -> Start {
-        let args = settings::arguments(&self.config, *self.acknowledge.lock().unwrap_or_else(PoisonError::into_inner));
+        let args =
+            settings::arguments(&self.admin.live.start(), *self.acknowledge.lock().unwrap_or_else(PoisonError::into_inner));
         let env = vec![("MALLOC_ARENA_MAX".into(), "4".into())];
         let foreign = other_engine_files(EngineKind::Mysql);
         let mut remove = self.stale_files();
@@ -344,7 +358,7 @@ impl Replication for Mysql {
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("admit clients", deadline);
         let sql = match open {
-            true => format!("SET GLOBAL offline_mode = OFF; {}", xa::admit_clients_sql(&self.config)),
+            true => format!("SET GLOBAL offline_mode = OFF; {}", xa::admit_clients_sql(&self.admin.live.started())),
             false => "SET GLOBAL offline_mode = ON".to_owned(),
         };
         self.control(&call).await?.run(&call, &sql).await?;
@@ -430,7 +444,14 @@ impl Backup for Mysql {
     async fn retain_unarchived_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("retain the binary logs for archiving", deadline);
         // Use a separate connection, so that health probes never wait for binlog retention.
-        log_retention::retain(&mut self.admin_port.connect(&call).await?, &call, &self.config, &self.log_expiry, archived).await
+        log_retention::retain(
+            &mut self.admin_port.connect(&call).await?,
+            &call,
+            &self.admin.live.desired(),
+            &self.log_expiry,
+            archived,
+        )
+        .await
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) mod exact_json;
 pub(crate) mod external_files;
 pub(crate) mod lock_diagnosis;
 pub(crate) mod log_retention;
+pub(crate) mod parameters;
 pub(crate) mod partial_restore;
 pub(crate) mod privileges;
 pub(crate) mod profiler;

@@ -47,6 +47,7 @@ mod major_upgrade;
 mod managed;
 mod member_slots;
 mod online_backup;
+mod parameters;
 pub(crate) mod partial_restore;
 mod password_recovery;
 mod passwords;
@@ -61,6 +62,7 @@ pub(crate) mod session;
 mod settings;
 mod stalled_standby;
 mod status;
+mod subscriber_durability;
 mod subscriptions;
 mod sync_rule;
 mod tablespaces;
@@ -95,6 +97,7 @@ use crate::config::{Config, Secret};
 use crate::error::{EngineError, Fault};
 use crate::examine::SourceProfile;
 use crate::host::Host;
+use crate::live_config::LiveConfig;
 use crate::password_recovery::PasswordReset;
 use crate::profiler::Profiler;
 use crate::replication_tls::{Certificate, ReplicationTls, ServerChain};
@@ -103,6 +106,7 @@ use crate::types::{Attached, Demoted, Donor, FrozenState, Status, SyncRule, Upst
 /// The local PostgreSQL server.
 pub struct Postgres {
     pub(crate) config: Config,
+    live: LiveConfig,
     /// For commands that change the server's state.
     pub(crate) control: PersistentConnection,
     /// For status queries and probes, so that they never wait for a command.
@@ -147,6 +151,8 @@ struct RunState {
     next_timeline: Option<u32>,
     /// The minimum parameter values that this server needs to start as a standby.
     min_settings: BTreeMap<String, u64>,
+    /// The `ALTER SYSTEM` values to restore at a start. `None` for a temporary server.
+    overrides: Option<Parameters>,
     /// The databases and roles that override `synchronous_commit` to be asynchronous, as last logged.
     async_overrides: String,
     /// Free bytes on the data volume, if known.
@@ -183,11 +189,27 @@ impl Postgres {
             PersistentConnection::new(target.clone()),
             PersistentConnection::new(target.with_setting("statement_timeout", "5000")),
         );
-        Ok(Self { config, control, status, marker, lookups, state: Arc::default(), hba: tokio::sync::Mutex::default() })
+        Ok(Self {
+            live: LiveConfig::new(&config),
+            config,
+            control,
+            status,
+            marker,
+            lookups,
+            state: Arc::default(),
+            hba: tokio::sync::Mutex::default(),
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, RunState> {
         self.state.lock().expect("nothing panics while it holds the memory")
+    }
+
+    /// The configuration of a short start during a repair. All its parameters go on the command line, `ALTER SYSTEM` values last.
+    fn repair_config(&self) -> Config {
+        let mut config = Config::clone(&self.live.desired());
+        config.server_settings.extend(self.state().overrides.clone().unwrap_or_default());
+        config
     }
 
     fn major(&self) -> u32 {
@@ -235,6 +257,10 @@ impl DatabaseEngine for Postgres {
         EngineKind::Postgres
     }
 
+    fn administration(&self) -> Option<&dyn Administration> {
+        Some(self)
+    }
+
     fn wal_recovery(&self) -> Option<&dyn WalRecovery> {
         Some(self)
     }
@@ -277,7 +303,10 @@ impl Lifecycle for Postgres {
         state.pending_reset = None;
         state.start_count += 1;
         state.cdc.on_start();
-        let mut start = settings::standby_start(&self.config, state.major);
+        let mut start = settings::standby_start(&self.live.start(), state.major);
+        if let Some(overrides) = &state.overrides {
+            parameters::make_reloadable(&mut start, overrides);
+        }
         settings::apply_minimums(&mut start, &state.min_settings);
         if std::mem::take(&mut state.has_config_error) {
             tracing::error!("the server cannot read its configuration file: starting without it");
@@ -540,7 +569,11 @@ impl WalRecovery for Postgres {
         }
         self.state().cdc.on_exit(log_tail);
         for (name, minimum) in settings::parse_required_minimums(log_tail) {
-            tracing::warn!(name, minimum, "a standby needs at least its primary's value: the lower setting is not applied");
+            tracing::warn!(
+                name,
+                minimum,
+                "a standby needs at least its primary's value: `regentctl restart` applies the lower one"
+            );
             self.state().min_settings.insert(name, minimum);
         }
     }

@@ -3,6 +3,7 @@
 //! Most methods have no default, so that a missing implementation fails to compile. A capability that only some engines have is
 //! an `Option`.
 
+mod administration;
 mod data;
 mod health;
 mod lifecycle;
@@ -11,6 +12,7 @@ mod proxy;
 mod replication;
 mod security;
 
+pub use administration::{Administration, ParameterCheck, Parameters, RunningParameter};
 pub use data::{Backup, Import, Reclone};
 pub use health::Health;
 pub use lifecycle::Lifecycle;
@@ -38,4 +40,9 @@ pub trait DatabaseEngine:
     fn binlog_replication(&self) -> Option<&dyn BinlogReplication>;
 
     fn proxy_protocol(&self) -> Option<&dyn ProxyProtocol>;
+
+    /// The default lets implementations written for an earlier release compile.
+    fn administration(&self) -> Option<&dyn Administration> {
+        None
+    }
 }

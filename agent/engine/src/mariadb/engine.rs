@@ -29,6 +29,10 @@ impl DatabaseEngine for Mariadb {
         EngineKind::Mariadb
     }
 
+    fn administration(&self) -> Option<&dyn crate::traits::Administration> {
+        Some(&self.admin)
+    }
+
     fn wal_recovery(&self) -> Option<&dyn WalRecovery> {
         None
     }
@@ -67,11 +71,11 @@ impl Lifecycle for Mariadb {
             *lock = None;
         }
         self.upgrade_checked.store(false, Ordering::Relaxed);
-        launch::start(&self.config)
+        launch::start(&self.admin.live.start())
     }
 
     async fn start_as_former_primary(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {
-        former_primary::start(host, &self.config, start, successor).await
+        former_primary::start(host, &self.admin.live.started(), start, successor).await
     }
 
     fn stop_mode(&self) -> StopMode {
@@ -307,8 +311,14 @@ impl Backup for Mariadb {
     async fn retain_unarchived_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("retain the binary logs for archiving", deadline);
         // Use a separate connection, so that health probes never wait for binlog retention.
-        log_retention::retain(&mut self.binlog_target.connect(&call).await?, &call, &self.config, &self.log_expiry, archived)
-            .await
+        log_retention::retain(
+            &mut self.binlog_target.connect(&call).await?,
+            &call,
+            &self.admin.live.desired(),
+            &self.log_expiry,
+            archived,
+        )
+        .await
     }
 }
 

@@ -22,7 +22,7 @@ impl Mariadb {
         call: Call,
     ) -> Result<bool, EngineError> {
         let is_setting = |name: &str| canonical_name(name).trim_start_matches("loose_") == SETTING;
-        if !self.config.server_settings.iter().any(|(name, value)| is_setting(name) && !value.trim().is_empty()) {
+        if !self.admin.live.desired().server_settings.iter().any(|(name, value)| is_setting(name) && !value.trim().is_empty()) {
             return Ok(false);
         }
         let account = replication_account(self.config.member);

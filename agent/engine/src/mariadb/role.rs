@@ -33,7 +33,7 @@ impl Mariadb {
             .await
             .map_err(|_| call.error(Fault::Refused, "an agent write is waiting for a replica"))?;
         let mut sql = self.control(&call).await?;
-        let events = launch::wants_events(&self.config);
+        let events = launch::wants_events(&self.admin.live.started());
         match write::demote(&mut sql, &call, &self.binlog_target, events).await {
             Ok((demoted, lock)) => {
                 *self.write_lock.lock().await = lock;
@@ -51,14 +51,15 @@ impl Mariadb {
     pub(super) async fn fence(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("fence", deadline);
         let mut sql = self.control(&call).await?;
-        let lock = write::soft_fence(&mut sql, &call, &self.binlog_target, launch::wants_events(&self.config)).await?;
+        let lock =
+            write::soft_fence(&mut sql, &call, &self.binlog_target, launch::wants_events(&self.admin.live.started())).await?;
         *self.write_lock.lock().await = lock;
         Ok(())
     }
 
     /// Finishes a promotion in the background.
     fn spawn_finish_promotion(&self) {
-        let (control, events) = (Arc::clone(&self.control), launch::wants_events(&self.config));
+        let (control, events) = (Arc::clone(&self.control), launch::wants_events(&self.admin.live.started()));
         tokio::spawn(async move {
             let call = Call::new("finish the promotion", CLEANUP_TIMEOUT);
             let result = match control.lock(&call).await {

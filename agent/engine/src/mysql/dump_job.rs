@@ -33,7 +33,7 @@ const LOADER_OPTIONS: [&str; 13] = [
 
 impl Mysql {
     pub(super) fn loader_args(&self, new_dir: &Path) -> Vec<String> {
-        let mut args = settings::recipient_args(&self.config, &new_dir.to_string_lossy());
+        let mut args = settings::recipient_args(&self.admin.live.desired(), &new_dir.to_string_lossy());
         args.extend(LOADER_OPTIONS.map(str::to_owned));
         args
     }

@@ -30,6 +30,8 @@ impl Mysql {
             "Ignoring this server's init_connect: it also runs for replicas and locks them out. It may only set session \
              variables (SET …)"
         );
-        Ok(session.run(call, &format!("SET GLOBAL init_connect = {}", literal(configured_value(&self.config)))).await?)
+        Ok(session
+            .run(call, &format!("SET GLOBAL init_connect = {}", literal(configured_value(&self.admin.live.started()))))
+            .await?)
     }
 }

@@ -77,7 +77,7 @@ impl Mysql {
             "{stop}SET GLOBAL rpl_semi_sync_replica_enabled = OFF; {}; SET GLOBAL read_only = OFF; SET GLOBAL offline_mode = OFF; {}; \
              SELECT @@GLOBAL.read_only + @@GLOBAL.super_read_only + @@GLOBAL.offline_mode AS closed",
             sync_rule_sql(rule),
-            xa::admit_clients_sql(&self.config)
+            xa::admit_clients_sql(&self.admin.live.started())
         );
         let rows = session.rows(call, &sql).await?;
         if rows.last().and_then(|row| row.number("closed")) != Some(0) {
@@ -137,7 +137,7 @@ impl Mysql {
         if let Err(failed) = session.run(call, &read_only).await {
             return Err(self.abort_demotion(failed, &mut session, call).await);
         }
-        xa::disconnect_clients(&mut session, call, &self.config).await?;
+        xa::disconnect_clients(&mut session, call, &self.admin.live.started()).await?;
         let sql =
             "SET SESSION lock_wait_timeout = 2; SELECT @@GLOBAL.super_read_only AS fenced, @@GLOBAL.gtid_executed AS executed";
         let row = session.row(call, sql).await?.unwrap_or_default();

@@ -173,7 +173,7 @@ impl Mysql {
         data: &Path,
         timeout: Duration,
     ) -> Result<(), CloneError> {
-        let args = settings::recipient_args(&self.config, &data.to_string_lossy());
+        let args = settings::recipient_args(&self.admin.live.desired(), &data.to_string_lossy());
         let ca_pem = self.donor_ca(donor);
         let secrets = ca_pem.iter().map(|text| FileContent { path: self.run_file(DONOR_CA), text: text.clone() }).collect();
         let job = host.call_supervisor(Rpc::Run(self.mysqld_job(args, secrets, COPY_TIMEOUT)), COPY_TIMEOUT + SHORT_TIMEOUT);

@@ -121,9 +121,10 @@ impl Postgres {
             return;
         }
         let mut extra = vec!["wal_level=logical"];
-        // A user's `hot_standby_feedback` is on the command line and would override the value that the agent writes to the
+        // A user's `hot_standby_feedback` could override the value that the agent writes to the
         // configuration file, so append `hot_standby_feedback=on` to the command line.
-        let is_user_set = self.config.server_settings.iter().any(|(name, _)| name.eq_ignore_ascii_case("hot_standby_feedback"));
+        let is_user_set =
+            self.repair_config().server_settings.iter().any(|(name, _)| name.eq_ignore_ascii_case("hot_standby_feedback"));
         if self.major() >= SLOT_SYNC_SINCE {
             let is_dynamic = |arg: &String| arg.starts_with("primary_slot_name=") || arg.starts_with("sync_replication_slots=");
             while let Some(at) = start.args.iter().position(is_dynamic) {

@@ -18,7 +18,7 @@ use tokio::time::timeout_at;
 use super::Postgres;
 use super::hba::{self, Clients, PreviousAccess};
 use super::session::Call;
-use crate::client_rules::ClientRules;
+use crate::client_rules::{ClientRules, TextSource};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
@@ -97,12 +97,15 @@ impl Postgres {
     }
 
     pub(super) async fn sync_client_rules(&self, host: &dyn Host, call: Call) -> Result<ClientRulesStatus, EngineError> {
-        let Some(source) = self.config.client_rules.clone() else { return Ok(ClientRulesStatus::default()) };
-        if self.state().pending_reset.is_some() {
+        if self.state().pending_reset.is_some() && self.live.desired().client_rules.is_some() {
             // A password reset is pending. `pg_hba.conf` must keep its `trust` rule for the agent until the next promotion sets
             // the agent's password.
             return Err(call.error(Fault::Refused, "the agent's account has no password yet"));
         }
+        let Some(source) = self.live.desired().client_rules.clone() else {
+            return self.restore_default_rule(host, call).await.map(|()| ClientRulesStatus::default());
+        };
+        let is_inline = matches!((&source.rules, &source.maps), (TextSource::Text(_), None | Some(TextSource::Text(_))));
         let configured = match timeout_at(call.deadline, spawn_blocking(move || source.read())).await {
             Ok(Ok(configured)) => configured,
             _ => Err("reading the client rules timed out".to_owned()),
@@ -110,6 +113,10 @@ impl Postgres {
         let mut state = self.lock_hba(&call).await?;
         if !state.has_polled && state.start_count == 0 {
             self.read_active_rules(&mut state, call).await?;
+        }
+        // Unlike a file, inline text cannot be half written, so it needs no second poll.
+        if is_inline {
+            state.pending_rules = configured.clone().ok();
         }
         let reason = match configured {
             Ok(desired) => self.update_rules(host, &mut state, desired, call).await?,
@@ -132,6 +139,23 @@ impl Postgres {
             print: fingerprint,
             trouble: reason.map(|reason| call.error(Fault::Rules, format!("{reason}; {effect}"))),
         })
+    }
+
+    /// Admits any client with a password again, once the custom rules have been removed.
+    async fn restore_default_rule(&self, host: &dyn Host, call: Call) -> Result<(), EngineError> {
+        let mut state = self.lock_hba(&call).await?;
+        if !state.has_polled && state.start_count == 0 {
+            self.read_active_rules(&mut state, call).await?;
+        }
+        if state.loaded.is_some() || (!state.uses_default_rule && self.live.started().client_rules.is_some()) {
+            let file = hba::hba_file(self.config.wire.requires_tls() == Some(true), Clients::ByPassword);
+            write(host, vec![file], call).await?;
+            self.reload(&mut self.control.lock(call).await?).await?;
+            self.control.target().wait_for_postmaster(&call).await?;
+        }
+        *state =
+            ClientRulesState { start_count: state.start_count, has_polled: true, uses_default_rule: true, ..Default::default() };
+        Ok(())
     }
 
     /// Reads the rules of a server that was running before this agent started. They stay in effect until valid ones replace them.
@@ -198,7 +222,7 @@ impl Postgres {
         let errors = self.rule_errors(call).await;
         if !matches!(errors, Ok(None)) {
             let previous = state.loaded.clone().unwrap_or_default();
-            write(host, vec![hba::ident_file(&previous), state.hba_file(&self.config, require_tls)], call).await?;
+            write(host, vec![hba::ident_file(&previous), state.hba_file(&self.live.desired(), require_tls)], call).await?;
             return errors;
         }
         let mut session = self.control.lock(call).await?;
@@ -213,7 +237,8 @@ impl Postgres {
     }
 
     async fn rule_errors(&self, call: Call) -> Result<Option<String>, EngineError> {
-        let source = self.config.client_rules.as_ref();
+        let config = self.live.desired();
+        let source = config.client_rules.as_ref();
         let rows = self.status.lock(call).await?.rows(ERRORS_SQL).await?;
         let errors = rows.iter().map(|row| {
             let (is_map, line) = (row.text("kind") == "map", row.parse::<usize>("line").unwrap_or_default());

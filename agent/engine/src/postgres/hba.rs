@@ -127,8 +127,8 @@ pub(super) fn blocked_clients_file() -> FileContent {
 /// The keywords that admit or block clients, each with its file.
 pub(super) fn keywords(config: &Config, open: bool) -> Vec<(&'static str, PathBuf)> {
     let (gate_word, keyword) = if open { (GATE_OPEN, ALL_DATABASES) } else { (ALL_DATABASES, NO_DATABASE) };
-    let gate = config.client_rules.is_some().then(|| (gate_word, config.data_dir.join(GATE_FILE)));
-    gate.into_iter().chain([(keyword, config.data_dir.join(CLIENTS_FILE))]).collect()
+    // Both are written, because custom rules can be added or removed at any time.
+    vec![(gate_word, config.data_dir.join(GATE_FILE)), (keyword, config.data_dir.join(CLIENTS_FILE))]
 }
 
 #[cfg(test)]

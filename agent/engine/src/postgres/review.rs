@@ -13,7 +13,8 @@ const LATENT_PROBLEMS_SQL: &str = "\
            (SELECT string_agg(coalesce('database ' || datname, '') || coalesce(' role ' || rolname, ''), ', ') \
             FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = setdatabase LEFT JOIN pg_roles r ON r.oid = setrole \
             WHERE EXISTS (SELECT FROM unnest(setconfig) one WHERE one ~ '^synchronous_commit=(off|local)$')) AS unwaited, \
-           current_setting('regent.settings_ignored', true) AS ignored";
+           current_setting('regent.settings_ignored', true) AS ignored, \
+           EXISTS (SELECT FROM pg_subscription WHERE subsynccommit = 'off') AS subscribes";
 
 impl Postgres {
     pub(super) async fn report_latent_problems(&self, call: Call) -> Result<(), EngineError> {
@@ -28,6 +29,11 @@ impl Postgres {
         if let Some(roles) = row.optional("abandoned") {
             tracing::info!(roles, "Dropping the logins of an interrupted load");
             Box::pin(self.drop_temporary_roles(roles)).await;
+        }
+        if row.flag("subscribes")
+            && let Err(error) = Box::pin(self.make_subscriptions_synchronous(call)).await
+        {
+            tracing::warn!(%error, "A failover could lose rows of a subscription");
         }
         let overrides = row.text("unwaited").trim().to_owned();
         let before = std::mem::replace(&mut self.state().async_overrides, overrides.clone());

@@ -121,7 +121,9 @@ impl Postgres {
 
     async fn stream_until_consistent(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         self.config.wire.set_source(donor.member);
-        let mut start = settings::streaming_start(&self.config, self.major(), &self.conninfo(&donor.host, donor.port, false));
+        let mut start =
+            settings::streaming_start(&self.repair_config(), self.major(), &self.conninfo(&donor.host, donor.port, false));
+        settings::apply_minimums(&mut start, &self.state().min_settings);
         self.add_cdc_args(&mut start);
         call_supervisor(host, Rpc::Start(start), SHORT_TIMEOUT).await?;
         let target = self.control.target().clone();

@@ -7,9 +7,10 @@
 //!                             host @regent_shut all all reject
 //!   regent_clients          one word: "regent-closed" (no such database) or "all"; reset at every start
 //!   regent_shut             one word for the reject line: "all" blocks clients, "regent-open" admits them
-//!   regent.conf             includes, in order, regent_tls.conf ([`super::tls`]), postgresql.conf and regent_receiver.conf
+//!   regent.conf             includes, in order, regent_tls.conf ([`super::tls`]), postgresql.conf, regent_parameters.conf
+//!                           ([`super::parameters`]) and regent_receiver.conf
 //!   regent_receiver.conf    primary_conninfo; emptied at every start, so the server is detached (has no upstream)
-//!   postgresql.auto.conf    synchronous_standby_names; emptied at every start
+//!   postgresql.auto.conf    synchronous_standby_names; rewritten at every start with only the user's ALTER SYSTEM values
 //!   regent.pgpass           the replication password, so that it is in no setting, statement or log
 //!   standby.signal          every start is a start as a standby; only a promotion makes a primary
 //! ```
@@ -28,6 +29,7 @@ use regent_supervisor::protocol::{FileContent, Start, StartRepair};
 
 use super::hba::{self, Clients};
 use super::managed;
+use super::parameters::{AUTO_FILE, PARAMETERS_FILE};
 use crate::config::{Config, Secret, other_engine_files, replication_account};
 
 /// The WAL segment size in MiB. Small, because at a promotion the new primary, and then each replica, writes and flushes a whole
@@ -121,6 +123,7 @@ pub(super) fn main_lines(user_lines: impl IntoIterator<Item = String>) -> Vec<St
     let to_lines = |lines: &[&str]| lines.iter().map(|line| (*line).to_owned()).collect::<Vec<_>>();
     let include = format!("include '{RECEIVER_FILE}'");
     let tls = format!("include_if_exists '{TLS_FILE}'");
+    let user_lines = user_lines.into_iter().chain([format!("include_if_exists '{PARAMETERS_FILE}'")]);
     to_lines(DEFAULTS).into_iter().chain([tls]).chain(user_lines).chain(to_lines(&OVERRIDES)).chain([include]).collect()
 }
 
@@ -145,9 +148,10 @@ pub(super) fn skip_user_config(start: &mut Start) {
     start.files.push(file(MAIN_FILE, main_lines([memory, "regent.settings_ignored = on".to_owned()]).join("\n") + "\n"));
 }
 
-/// Whether the server exited because of an error in its configuration files.
+/// Whether the server exited because of an error in the user's `postgresql.conf` or its includes.
 pub(super) fn is_config_error(log_tail: &str) -> bool {
-    log_tail.lines().any(|line| line.contains("FATAL:  configuration file ") && line.ends_with(" contains errors"))
+    let mut lines = log_tail.lines().filter(|line| !line.contains(PARAMETERS_FILE) && !line.contains(AUTO_FILE));
+    lines.any(|line| line.contains("FATAL:  configuration file ") && line.ends_with(" contains errors"))
 }
 
 /// The path of the file that sets the upstream.
@@ -173,7 +177,7 @@ pub(super) fn pgpass_line(account: &str, password: &Secret) -> String {
 
 /// The parameters for which a standby needs at least its primary's value. The agent parses the required values from the server
 /// log. Clients can inject text into that log, so the agent raises only the parameters in this list.
-const STANDBY_MINIMUM_PARAMETERS: [&str; 5] =
+pub(super) const STANDBY_MINIMUM_PARAMETERS: [&str; 5] =
     ["max_connections", "max_worker_processes", "max_wal_senders", "max_prepared_transactions", "max_locks_per_transaction"];
 
 /// The parameters that kept a standby from starting, each with its required minimum.
@@ -201,7 +205,8 @@ fn common_start(config: &Config, listen: &str, major: u32) -> Start {
         hba::blocked_clients_file(),
         main_config(),
         file(RECEIVER_FILE, String::new()),
-        file("postgresql.auto.conf", "# Emptied by regent at every start; use its server settings instead.\n".to_owned()),
+        file(PARAMETERS_FILE, String::new()),
+        file(AUTO_FILE, String::new()),
         file(PASS_FILE, pgpass_line(&replication_account(config.member), &config.replication_password)),
     ];
     if config.wire.certificate().is_none() {
@@ -260,7 +265,7 @@ fn arguments(config: &Config, listen: &str, major: u32) -> Vec<String> {
 }
 
 /// Keeps `log_min_messages` at `log` or more verbose. Otherwise the agent could not see what a starting server waits for.
-fn clamp_log_level(name: &str, value: &str) -> String {
+pub(super) fn clamp_log_level(name: &str, value: &str) -> String {
     let is_too_quiet = matches!(value.trim().to_ascii_lowercase().as_str(), "fatal" | "panic");
     let value = if is_too_quiet && canonical_name(name) == "log_min_messages" { "log" } else { value };
     value.to_owned()

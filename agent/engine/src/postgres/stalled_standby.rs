@@ -129,7 +129,7 @@ impl Postgres {
     pub(super) async fn finish_crash_recovery(&self, host: &dyn Host) -> Result<(), EngineError> {
         call_supervisor(host, Rpc::Stop { how: StopMode::Fast, kill_after_ms: 60_000 }, STOP_TIMEOUT).await?;
         self.check_version(host, false).await?;
-        let mut start = settings::recovery_only_start(&self.config, self.major(), &self.state().min_settings);
+        let mut start = settings::recovery_only_start(&self.repair_config(), self.major(), &self.state().min_settings);
         self.add_cdc_args(&mut start);
         call_supervisor(host, Rpc::Start(start), Duration::from_secs(30)).await?;
         let target = self.control.target().clone();

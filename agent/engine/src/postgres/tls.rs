@@ -93,10 +93,10 @@ impl Postgres {
             return Ok(());
         }
         let state = self.lock_hba(&call).await?;
-        if !state.is_known(&self.config) {
+        if !state.is_known(&self.live.desired()) {
             return Err(call.error(Fault::Refused, "the custom client rules are not loaded yet"));
         }
-        replication_tls::write(host, vec![state.hba_file(&self.config, required)]).await?;
+        replication_tls::write(host, vec![state.hba_file(&self.live.desired(), required)]).await?;
         let target = self.status.target().clone();
         let mut session = target.connect(call).await?;
         self.reload(&mut session).await?;

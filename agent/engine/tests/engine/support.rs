@@ -219,6 +219,7 @@ impl Host for TestHost {
                     expects_spaces: true,
                     sees_crowds: true,
                     has_diagnostics: false,
+                    checks_server: false,
                     can_suspend: false,
                     suspended: false,
                     expiry: Default::default(),

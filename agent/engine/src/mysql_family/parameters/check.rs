@@ -1,0 +1,113 @@
+//! Validates the parameters of MySQL and MariaDB: first as startup options, then against the running server.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use regent_core::server_settings::is_applied;
+
+use super::{Administrator, set_global, variable};
+use crate::mysql_family::external_files::relocates_data;
+use crate::mysql_family::session::{Call, Session};
+use crate::traits::{ParameterCheck, Parameters, RunningParameter};
+use crate::{EngineError, Host, server_check};
+
+/// `SET` validates all its assignments before it applies any. This last one always fails, so the statement is a dry run.
+const FAILING_ASSIGNMENT: &str = ", GLOBAL sync_binlog = 'dry run'";
+/// The errors for a wrong value, character set, collation, storage engine, time zone and locale.
+const BAD_VALUE: [u16; 7] = [1231, 1232, 1115, 1273, 1286, 1298, 1649];
+/// `INSTALL PLUGIN` is recorded in the data, which the trial does not see. These are assumed while the server is down.
+const COMMON_PLUGINS: [&str; 9] = [
+    "audit_log",
+    "clone",
+    "connection_control",
+    "cracklib",
+    "password_reuse",
+    "query_response_time",
+    "server_audit",
+    "simple_password",
+    "validate_password",
+];
+const LOADED_PLUGINS: &str = "SELECT LOWER(plugin_name) FROM information_schema.plugins WHERE plugin_library IS NOT NULL";
+
+impl Administrator {
+    pub(super) async fn check_parameters(
+        &self,
+        host: &dyn Host,
+        parameters: &Parameters,
+        changed: &BTreeSet<String>,
+    ) -> Result<ParameterCheck, EngineError> {
+        let call = Call::new(server_check::ACTION, server_check::SQL_TIMEOUT);
+        let mut session = self.target.connect(&call).await.ok();
+        let (mut running, mut plugins) = (BTreeMap::new(), Vec::from(COMMON_PLUGINS.map(str::to_owned)));
+        if let Some(session) = &mut session {
+            running = self.variables(session, &call).await?;
+            plugins.extend(session.rows(&call, LOADED_PLUGINS).await?.iter().map(|row| row.first().to_owned()));
+        }
+        let mut options = Vec::new();
+        for (name, value) in parameters.iter().filter(|(name, value)| is_applied(self.kind, name, value) && !relocates_data(name))
+        {
+            let is_plugin = name.contains('.') || plugins.iter().any(|plugin| name.starts_with(plugin));
+            let is_loose = is_plugin && (running.is_empty() || running.contains_key(name));
+            options.push(format!("--{}{name}={value}", if is_loose { "loose-" } else { "" }));
+        }
+        let mut check = parse(&server_check::run(host, self.kind, options.into_iter(), Vec::new()).await?, changed);
+        check.unlisted = changed.iter().filter(|option| !running.contains_key(&variable(option))).cloned().collect();
+        if let Some(session) = session.as_mut().filter(|_| check.errors.is_empty()) {
+            for option in changed {
+                self.try_set(session, (option, parameters.get(option)), &running, &mut check).await?;
+            }
+        }
+        Ok(check)
+    }
+
+    /// Records whether the running server would accept the value.
+    async fn try_set(
+        &self,
+        session: &mut Session,
+        (option, value): (&str, Option<&String>),
+        running: &BTreeMap<String, RunningParameter>,
+        check: &mut ParameterCheck,
+    ) -> Result<(), EngineError> {
+        let name = variable(option);
+        if !running.contains_key(&name) {
+            // MariaDB accepts a truncated name, which is more likely a typo.
+            let full = running.keys().find(|full| full.strip_prefix(&name).is_some_and(|rest| !rest.starts_with('_')));
+            check.errors.extend(value.and(full).map(|full| format!("'{option}' is incomplete: write '{full}'")));
+        } else if self.allows_set(&name) {
+            let call = Call::new(server_check::ACTION, server_check::SQL_TIMEOUT);
+            match set_global(session, &call, &name, value, FAILING_ASSIGNMENT).await {
+                Err(failed) if failed.number == 0 => return Err(failed.into()),
+                Err(failed) if failed.error.detail.contains("'sync_binlog'") => drop(check.reloadable.insert(option.to_owned())),
+                Err(failed) if BAD_VALUE.contains(&failed.number) && value.is_some() => {
+                    check.errors.push(format!("{option}: {}", failed.error.detail))
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+fn parse(output: &str, changed: &BTreeSet<String>) -> ParameterCheck {
+    let mut check = ParameterCheck::default();
+    for line in output.lines() {
+        let message = ["] ", "mysqld: ", "mariadbd: ", "Buffered warning: "]
+            .iter()
+            .fold(line, |rest, prefix| rest.rsplit(prefix).next().unwrap_or(rest));
+        if line.contains("[ERROR]") {
+            // The later errors are consequences of the first.
+            check.errors.extend((check.errors.is_empty() && message != "Aborting").then(|| message.to_owned()));
+        } else if message.starts_with("option '") && !is_rounded(message) {
+            check.add_warning(message, changed);
+        }
+    }
+    if check.errors.is_empty() && !output.trim_end().ends_with("server exit code 0") {
+        check.errors.push(output.lines().find(|line| !line.contains('[')).unwrap_or(output).to_owned());
+    }
+    check
+}
+
+/// Whether "value 1025 adjusted to 1024" only rounds to the variable's block size.
+fn is_rounded(message: &str) -> bool {
+    let numbers: Vec<u64> = message.split([' ', '.']).filter_map(|word| word.parse().ok()).collect();
+    matches!(numbers[..], [given, used] if given.abs_diff(used) <= given / 20)
+}

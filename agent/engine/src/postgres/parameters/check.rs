@@ -1,0 +1,115 @@
+//! Validates PostgreSQL's parameters and client rules with a trial start that has no data.
+
+use std::collections::BTreeSet;
+
+use regent_core::{EngineKind, server_settings};
+
+use crate::client_rules::ClientRules;
+use crate::postgres::session::Call;
+use crate::postgres::{Postgres, settings};
+use crate::traits::{ParameterCheck, Parameters};
+use crate::{EngineError, Host, server_check};
+
+const LIBRARY_LISTS: [&str; 3] = ["shared_preload_libraries", "session_preload_libraries", "local_preload_libraries"];
+/// Linux limits one environment variable to 128 KiB. The running server still validates longer rules when it loads them.
+const RULES_MAX: usize = 120 << 10;
+/// These errors end a successful trial. The second one is from version 14, which cannot compute its memory size.
+const EXPECTED_ERRORS: [&str; 2] = ["required WAL directory", "\"shared_memory_size\""];
+
+impl Postgres {
+    pub(super) async fn check_parameters(
+        &self,
+        host: &dyn Host,
+        parameters: &Parameters,
+        changed: &BTreeSet<String>,
+        rules: Option<&ClientRules>,
+    ) -> Result<ParameterCheck, EngineError> {
+        let texts = rules.into_iter().flat_map(|rules| [("CLIENT_RULES", &rules.rules), ("CLIENT_MAPS", &rules.maps)]);
+        let env = texts.filter(|(_, text)| text.len() < RULES_MAX).map(|(name, text)| (name.to_owned(), text.clone())).collect();
+        let output = server_check::run(host, EngineKind::Postgres, options(parameters).into_iter(), env).await?;
+        let mut check = parse(&output, changed);
+        let call = Call::new(server_check::ACTION, server_check::SQL_TIMEOUT);
+        if !changed.is_empty()
+            && let Ok(mut session) = self.status.target().connect(call).await
+        {
+            let fixed = "SELECT lower(name) AS name FROM pg_settings WHERE context = 'postmaster' OR source = 'command line'";
+            let fixed = session.rows(fixed).await?;
+            check.reloadable = changed.iter().filter(|name| fixed.iter().all(|row| row.text("name") != *name)).cloned().collect();
+        }
+        Ok(check)
+    }
+}
+
+fn options(parameters: &Parameters) -> Vec<String> {
+    let mut parameters = parameters.clone();
+    parameters.retain(|name, _| server_settings::check(EngineKind::Postgres, name).is_ok());
+    // A missing session library would fail every login, so the trial loads those at startup too.
+    let [shared, session, local] = LIBRARY_LISTS.map(|name| parameters.get(name).map_or("", |list| list.trim()));
+    let plugins =
+        local.split_terminator(',').map(|name| format!("$libdir/plugins/{}", name.trim().trim_start_matches("$libdir/plugins/")));
+    let libraries: Vec<String> =
+        [shared, session].map(str::to_owned).into_iter().filter(|list| !list.is_empty()).chain(plugins).collect();
+    parameters.insert(LIBRARY_LISTS[0].to_owned(), libraries.join(","));
+    parameters.insert("superuser_reserved_connections".to_owned(), settings::RESERVED_CONNECTIONS.to_string());
+    parameters.iter().flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={value}")]).collect()
+}
+
+/// Splits the server's output into (severity, message). A message includes its detail, hint and line number.
+fn messages(output: &str) -> Vec<(&str, String)> {
+    let mut messages: Vec<(&str, String)> = Vec::new();
+    for line in output.lines() {
+        let Some((prefix, text)) = line.split_once(":  ") else {
+            messages.extend(line.strip_prefix("postgres: ").map(|text| ("FATAL", text.to_owned())));
+            continue;
+        };
+        match (prefix.rsplit(' ').next().unwrap_or_default(), messages.last_mut()) {
+            ("DETAIL" | "HINT", Some((_, message))) => *message = format!("{}. {text}", message.trim_end_matches('.')),
+            ("CONTEXT", Some((severity, message))) if let Some((line, file)) = text.split_once(" of configuration file ") => {
+                let key = if file.contains("pg_ident") { "client_maps" } else { "client_rules" };
+                (*severity, *message) = ("FATAL", format!("{key}: {line}: {message}"));
+            }
+            (severity, _) => messages.push((severity, text.to_owned())),
+        }
+    }
+    messages
+}
+
+fn parse(output: &str, changed: &BTreeSet<String>) -> ParameterCheck {
+    let mut check = ParameterCheck::default();
+    for (severity, message) in messages(output) {
+        match severity {
+            _ if EXPECTED_ERRORS.iter().any(|expected| message.contains(expected)) => return check,
+            // The member's server gets its certificate after it has started.
+            _ if message.contains("record cannot match because") => {}
+            "FATAL" if message.ends_with("pg_hba.conf") && !check.errors.is_empty() => {}
+            "FATAL" if message.starts_with("could not access file") => {
+                check.errors.push(format!("a preload library is missing: {message}"))
+            }
+            "FATAL" | "PANIC" => check.errors.push(message),
+            "WARNING" => check.add_warning(&message, changed),
+            _ => {}
+        }
+    }
+    if check.errors.is_empty() && !output.trim_end().ends_with("server exit code 0") {
+        check.errors.push(format!("a trial start failed: {}", output.trim()));
+    }
+    check
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extension_warning_refuses_only_a_changed_parameter() {
+        let output = "WARNING:  invalid configuration parameter name \"cron.hots\", removing it\n\
+            FATAL:  required WAL directory \"pg_wal\" does not exist\nserver exit code 1\n";
+        assert_eq!(parse(output, &["cron.hots".to_owned()].into()).errors.len(), 1);
+        assert!(parse(output, &["work_mem".to_owned()].into()).errors.is_empty());
+    }
+
+    #[test]
+    fn trial_that_ends_without_a_known_message_is_a_failure() {
+        assert_eq!(parse("Segmentation fault\nserver exit code 139\n", &BTreeSet::new()).errors.len(), 1);
+    }
+}

@@ -1,0 +1,51 @@
+//! Has the supervisor validate parameters with the server's own binary.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use regent_core::EngineKind;
+use regent_core::server_settings::canonical_name;
+use regent_supervisor::protocol::{Rpc, RpcReply};
+use tokio::time::{Instant, sleep};
+
+use crate::traits::ParameterCheck;
+use crate::{EngineError, Fault, Host};
+
+pub(crate) const ACTION: &str = "validate the parameters";
+pub(crate) const SQL_TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT_MS: u64 = 15_000;
+/// The supervisor runs one job at a time. Most end within this time, but a clone does not.
+const BUSY_WAIT: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Returns the server's messages.
+pub(crate) async fn run(
+    host: &dyn Host,
+    kind: EngineKind,
+    options: impl Iterator<Item = String>,
+    env: Vec<(String, String)>,
+) -> Result<String, EngineError> {
+    if matches!(host.call_supervisor(Rpc::hello(), SQL_TIMEOUT).await?, RpcReply::Hello(hello) if !hello.checks_server) {
+        return Err(EngineError::new(ACTION, Fault::Refused, "the supervisor is too old: run `regentctl restart` first"));
+    }
+    let request =
+        Rpc::CheckServer { args: std::iter::once(kind.to_string()).chain(options).collect(), env, timeout_ms: TIMEOUT_MS };
+    let busy_until = Instant::now() + BUSY_WAIT;
+    loop {
+        match host.call_supervisor(request.clone(), Duration::from_millis(TIMEOUT_MS) + BUSY_WAIT).await {
+            Err(error) if error.fault == Fault::Tool && Instant::now() < busy_until => sleep(RETRY_DELAY).await,
+            Err(error) => return Err(error),
+            Ok(RpcReply::JobDone { code: 0, tail }) => return Ok(tail),
+            Ok(RpcReply::JobDone { code: 1.., tail }) => return Err(EngineError::new(ACTION, Fault::Tool, tail.trim())),
+            Ok(_) => return Err(EngineError::new(ACTION, Fault::Timeout, "the check did not finish")),
+        }
+    }
+}
+
+impl ParameterCheck {
+    /// Records a server's warning. It refuses a changed value, but an older value must not block other changes.
+    pub(crate) fn add_warning(&mut self, message: &str, changed: &BTreeSet<String>) {
+        let is_changed = message.split(['\'', '"']).any(|word| changed.contains(&canonical_name(word)));
+        if is_changed { &mut self.errors } else { &mut self.warnings }.push(message.to_owned());
+    }
+}
