@@ -29,7 +29,7 @@ impl Children {
     }
 
     pub(crate) fn start_archiver(&self, config: &Path) {
-        *self.archiver.lock().unwrap_or_else(PoisonError::into_inner) = Some(ArchiverProcess::start(config));
+        self.archiver.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| ArchiverProcess::start(config));
     }
 
     /// Waits for the archiver to exit. Returns whether one was running.

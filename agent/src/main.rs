@@ -2,6 +2,7 @@
 //!
 //! The doc comments on commands and arguments are its `--help` text and the source of `docs/reference/regent.md`.
 
+mod check;
 mod children;
 mod failure;
 mod reload;
@@ -13,11 +14,10 @@ use clap::{CommandFactory, Parser, Subcommand};
 use regent_core::Reason;
 use regent_dataops::migrate::{adopt, online};
 use regent_dataops::{archiver, backup, dispose, dump, journal, repository, restore, upgrade};
-use regent_node::config::ignored_files;
 use regent_node::logs::LogFormat;
 use regent_node::pod::{existing_data, install, old_binaries, ownership};
 use regent_node::server::temporary;
-use regent_node::{config, logs, pod, setup};
+use regent_node::{config, logs, pod};
 use regent_supervisor::{Namespace, Options};
 
 use crate::children::Children;
@@ -46,6 +46,16 @@ enum Command {
   regent join 10.0.0.1:7002 --token-file join-token
   regent join 10.0.0.1:7002 --token-file join-token --witness")]
     Join(regent_setup::join::Args),
+    /// Create a new CA on this member, after the host with the CA's key was lost. The cluster keeps serving.
+    #[command(after_help = "Examples:
+  regent replace-ca
+  regent replace-ca --trust MIIBhTCC")]
+    ReplaceCa(regent_setup::replace_ca::Args),
+    /// Configure and start the session proxy as a systemd service on this host.
+    #[command(after_help = "Examples:
+  regentctl token create web --role proxy --cluster | regent setup-proxy
+  regent setup-proxy --agent 10.0.0.1:8008,10.0.0.2:8008 --cacert ca.pem --token-file proxy-token")]
+    SetupProxy(regent_setup::proxy::Args),
     /// Answer `regent join` until the token expires. `regent init` starts this process.
     #[command(hide = true)]
     JoinService(regent_setup::join_service::Args),
@@ -76,12 +86,8 @@ enum Command {
     #[command(after_help = "Examples:
   regent certs --dir tls --cluster shop --member 1=db1 --member 2=db2 --member 3=db3")]
     Certs(CertsArgs),
-    /// Validate a configuration file without changing anything.
-    Check {
-        /// Validate this configuration file.
-        #[arg(long)]
-        config: PathBuf,
-    },
+    /// Validate a configuration file without changing anything. The database server's binary checks the parameters.
+    Check(check::Args),
     /// Take a base backup of this member's database now.
     Backup(backup::Args),
     /// Restore the newest backup into a temporary copy, test it, and record the result. Runs on any machine with the server binaries.
@@ -250,13 +256,15 @@ impl Command {
             Self::Agent(_) | Self::Run(_) | Self::Restart | Self::Reload(_) => Reason::AgentFailed,
             Self::Supervise(_) => Reason::SupervisorFailed,
             Self::Proxy(_) => Reason::ProxyFailed,
-            Self::Check { .. } => Reason::ConfigInvalid,
+            Self::Check(_) => Reason::ConfigInvalid,
             Self::Archive(_) | Self::Backup(_) | Self::Dump(_) | Self::Repository(_) | Self::Journal(_) | Self::Dispose(_) => {
                 Reason::BackupFailed
             }
             Self::Restore(_) | Self::VerifyBackup(_) | Self::Volume(_) => Reason::RestoreFailed,
             Self::Adopt(_) | Self::Migrate(_) => Reason::MigrationFailed,
-            Self::Init(_) | Self::Join(_) | Self::JoinService(_) => Reason::SetupFailed,
+            Self::Init(_) | Self::Join(_) | Self::JoinService(_) | Self::ReplaceCa(_) | Self::SetupProxy(_) => {
+                Reason::SetupFailed
+            }
             Self::Upgrade(_) => Reason::UpgradeFailed,
             Self::Completion { .. } | Self::Manpages { .. } => Reason::InvalidRequest,
             Self::Certs(_) | Self::Versions | Self::Install { .. } | Self::Carry { .. } | Self::Folder { .. } => {
@@ -302,10 +310,12 @@ fn main() -> ExitCode {
         }
         Command::Init(args) => regent_setup::init::run(&args),
         Command::Join(args) => regent_setup::join::run(&args),
+        Command::ReplaceCa(args) => regent_setup::replace_ca::run(&args),
+        Command::SetupProxy(args) => regent_setup::proxy::run(&args),
         Command::JoinService(args) => regent_setup::join_service::run(&args),
         Command::Archive(args) => archiver::run(&args),
         Command::Certs(args) => create_certs(&args),
-        Command::Check { config } => check(&config),
+        Command::Check(args) => check::run(&args),
         Command::Backup(args) => backup::run(&args),
         Command::Dump(args) => dump::run(&args),
         Command::Repository(args) => repository::run(&args),
@@ -362,22 +372,23 @@ fn run_agent(args: &AgentArgs, children: &Children) -> anyhow::Result<()> {
     // thread. Client traffic has its own threads, so that it never delays a lease renewal.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let traffic = tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("router").enable_all().build()?;
-    runtime.block_on(async {
-        let (config, in_pod) = match config {
-            Some((config, path)) => {
-                reload::listen(&config, path, children);
-                (config, None)
-            }
-            None => pod::start().await.map(|(config, in_pod)| (config, Some(in_pod)))?,
-        };
-        Box::pin(regent_runtime::run(config, logs, in_pod, traffic.handle())).await
-    })
+    let Some((config, path)) = config else {
+        return runtime.block_on(async {
+            let (config, in_pod) = pod::start().await?;
+            Box::pin(regent_runtime::run(config, logs, Some(in_pod), traffic.handle())).await
+        });
+    };
+    let process = reload::listen(&config, path, children);
+    match runtime.block_on(regent_runtime::run_on_host(config, logs, process.clone(), traffic.handle()))? {
+        regent_runtime::Exit::Restart => process.restart(),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the configuration and its path.
 fn load_config(args: &AgentArgs) -> anyhow::Result<(config::Config, &std::path::Path)> {
     let Some(path) = &args.config else { anyhow::bail!("specify the configuration file with --config") };
-    Ok((config::Config::load(path)?, path))
+    Ok((config::Config::load_host_files(path)?, path))
 }
 
 /// Runs the agent, with the supervisor as a child process. They cannot share a process: the supervisor must survive the agent.
@@ -405,7 +416,8 @@ fn run_with_supervisor(args: &AgentArgs) -> anyhow::Result<()> {
         command.arg("--").args(&supervisor.command);
         children.supervisor = Some(rustix::process::Pid::from_child(&command.spawn()?));
     }
-    if config.backup.is_some() && config.database.is_some() || config.is_backup_host() {
+    let has_backups = config.backup.is_some() || config::Config::load(path).is_ok_and(|config| config.backup.is_some());
+    if has_backups && config.database.is_some() || config.is_backup_host() {
         children.start_archiver(path);
     }
     let result = run_agent(args, &children);
@@ -442,50 +454,6 @@ fn create_certs(args: &CertsArgs) -> anyhow::Result<()> {
         println!("reissued {} with the new address: copy it to its member", file.display());
     }
     println!("certificates of cluster {} are in {}", args.cluster, args.dir.display());
-    Ok(())
-}
-
-/// Checks everything that the agent reads. Skips the backup repository, whose credentials the agent may not have.
-fn check_agent(config: &config::Config) -> anyhow::Result<()> {
-    setup::check(config)?;
-    setup::check_optional_files(config)?;
-    for (name, value) in config.database.iter().flat_map(|database| &database.server_settings) {
-        regent_core::server_settings::check_init_sql(config.engine, name, value)?;
-    }
-    if let Some(rules) = config.database.as_ref().and_then(|database| database.rules_source().ok().flatten()) {
-        rules
-            .read()
-            .map_err(|error| anyhow::anyhow!(Reason::ClientRulesInvalid.tag(format!("client authentication rules: {error}"))))?;
-    }
-    Ok(())
-}
-
-fn check(path: &std::path::Path) -> anyhow::Result<()> {
-    let config = config::Config::load_for_backups(path)?;
-    check_agent(&config)?;
-    // Skip the backup repository on a witness without a `database` section. Such a witness uses only the backup schedule, and
-    // need not have the repository's keys.
-    if let Some(backup) = config.backup.as_ref().filter(|_| config.database.is_some()) {
-        regent_archive::Repository::open(&backup.settings())?;
-    }
-    println!("{}: good; member {} of {} ({})", path.display(), config.member.name, config.cluster, config.engine);
-    if let Some(advice) = config.move_in.as_ref().and_then(config::MoveIn::advice) {
-        println!("{advice}");
-    }
-    let has_remote_root = |database: &&config::Database| database.root_password_file.is_some() && database.root_host == "%";
-    if config.engine != regent_core::EngineKind::Postgres && config.database.as_ref().filter(has_remote_root).is_some() {
-        println!("`root` may log in from any host, as in the official images: `root_host: localhost` restricts it to this host");
-    }
-    for warning in regent_node::address_rules::warnings(&config)? {
-        println!("warning: {warning}");
-    }
-    let overridden = adopt::overridden_settings(&config);
-    if !overridden.is_empty() {
-        println!("Regent overrides these parameters of the adopted server: {}", overridden.join(", "));
-    }
-    if let Some(warning) = ignored_files::warning(&config) {
-        println!("{warning}");
-    }
     Ok(())
 }
 

@@ -86,7 +86,7 @@ async fn reload(args: &Args, config: &Config) -> anyhow::Result<&'static str> {
         (Ok(agent), _) => agent,
         // Return without waiting, because systemd restarts the agent only after this command has ended.
         (Err(_), Some(pid)) => {
-            crate::check_agent(config)?;
+            crate::check::check_agent(config)?;
             kill_process(pid, Signal::HUP)?;
             return Ok("the running agent is too old to reload, so systemd restarts it");
         }
@@ -163,7 +163,7 @@ fn check_new_config(config: &Config, running: &str, bound_ports: &[u16]) -> anyh
         wanted == running,
         Reason::ConfigInvalid.tag(format!("a reload cannot change {running} to {wanted}: restart the member"))
     );
-    crate::check_agent(config)?;
+    crate::check::check_agent(config)?;
     for port in ports(config) {
         TcpListener::bind((host, if bound_ports.contains(&port) { 0 } else { port }))
             .with_context(|| Reason::ConfigInvalid.tag(format!("cannot listen on {host}:{port}")))?;

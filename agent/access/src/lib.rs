@@ -12,6 +12,7 @@ use std::str::FromStr;
 
 pub use networks::{AllowList, Network};
 use ring::digest::{SHA256, digest};
+use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 /// Replaces message text in replies to unauthenticated callers.
@@ -21,6 +22,8 @@ pub const ON_BEHALF_OF: &str = "on_behalf_of";
 /// The query parameter with the address of the user that an admin acts for.
 pub const CLIENT_ADDRESS: &str = "client_address";
 
+/// The body field with which a caller proves access to a database member's files. See [`host_proof`].
+pub const HOST_PROOF: &str = "host_proof";
 const NAME_MAX: usize = 64;
 
 /// What a caller may do. A role includes the lesser ones: `view < operate < admin`, and `proxy < admin`.
@@ -129,6 +132,18 @@ impl NamedToken {
             |(number, line): (usize, &str)| Self::parse(line).map_err(|reason| format!("line {number}: {reason}")).transpose();
         (1..).zip(text.lines()).filter_map(parse).collect()
     }
+}
+
+/// Proves that the sender of `request` knows the password of the agents' database account, without revealing it.
+#[must_use]
+pub fn host_proof(password: &str, request: &str) -> String {
+    hex::encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, password.as_bytes()), request.as_bytes()))
+}
+
+/// Compares hashes, so that timing reveals nothing about the right proof.
+#[must_use]
+pub fn is_host_proof(password: &str, request: &str, proof: &str) -> bool {
+    sha256(&host_proof(password, request)) == sha256(proof)
 }
 
 fn sha256(token: &str) -> String {

@@ -92,6 +92,7 @@ pub(crate) fn check_dry_run(path: &str, query: &Query, body: &[u8]) -> Result<()
     let in_body = !matches!(body["dry_run"], Value::Null | Value::Bool(false));
     let is_query_only = path == "/config" || path.starts_with(MEMBERS_PREFIX);
     match path {
+        "/configuration" | "/restart" => Ok(()),
         _ if PATHS_WITH_DRY_RUN.contains(&path) => Ok(()),
         _ if is_query_only && in_body => Err(ActError::Invalid("use ?dry_run instead of the body: nothing was done".to_owned())),
         _ if !is_query_only && (in_query || in_body) => Err(dry_run_unsupported(path)),

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use http_body_util::BodyExt as _;
 use hyper::http::request::Parts;
 use regent_access::{CLIENT_ADDRESS, Identity, ON_BEHALF_OF, Role};
+use regent_core::configuration::{is_secret, section};
 use regent_core::replies::ErrorReply;
 use regent_journal::Request;
 use serde_json::{Value, json};
@@ -63,11 +64,26 @@ fn address_via_admin(address: &str, admin: &Request) -> String {
 pub(crate) fn add_parameters(request: &mut Request, path: &str, body: &[u8]) {
     let text = match (path, serde_json::from_slice::<Value>(body)) {
         ("/passwords", Ok(body)) => json!({ "account": body["account"], "keep_s": body["keep_s"] }).to_string(),
+        ("/configuration", Ok(body)) => configuration_change(&body).to_string(),
+        ("/sql", _) => String::new(),
         ("/log-level", _) => String::from_utf8_lossy(body).into_owned(),
         (_, Ok(body)) if body != json!({}) => body.to_string(),
         _ => String::new(),
     };
     request.parameters = shorten(&text, TEXT_MAX);
+}
+
+/// Keeps only the values of database parameters. Under a misspelt key, any other value could be a secret.
+fn configuration_change(body: &Value) -> Value {
+    let entry = |(key, value): (&String, &Value)| match value.as_str() {
+        Some(value) if section(key) == "parameters" && !is_secret(key, value) => format!("{key}={value}"),
+        _ => key.clone(),
+    };
+    let mut summary = json!({ "set": body["set"].as_object().into_iter().flatten().map(entry).collect::<Value>() });
+    for field in ["dry_run", "rollback_to", "unset"].into_iter().filter(|field| !body[field].is_null()) {
+        summary[field] = body[field].clone();
+    }
+    summary
 }
 
 /// Completes the entry with the reply's status and error.

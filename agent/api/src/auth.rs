@@ -1,7 +1,9 @@
 //! Authenticates callers, by a client certificate that the TLS handshake verified or by a bearer token, and checks their role.
 
+use crate::Operations;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
@@ -29,6 +31,8 @@ pub(crate) struct Authenticator {
     token_file: Option<PathBuf>,
     named_tokens_file: Option<PathBuf>,
     proxy_token_file: Option<PathBuf>,
+    /// The source of the cluster-wide tokens.
+    operations: Option<Arc<dyn Operations>>,
     token_needs_tls: bool,
     /// The warning about a token sent over plain HTTP was already logged.
     has_warned_of_plaintext: AtomicBool,
@@ -57,12 +61,20 @@ impl Authenticator {
         Self { named_tokens_file, proxy_token_file, ..self }
     }
 
+    pub(crate) fn with_cluster_tokens(self, operations: Option<Arc<dyn Operations>>) -> Self {
+        Self { operations, ..self }
+    }
+
+    fn cluster_tokens(&self) -> Vec<NamedToken> {
+        self.operations.iter().flat_map(|operations| operations.tokens()).collect()
+    }
+
     /// Reads the token files each time, so that a rotation or revocation takes effect immediately.
     pub(crate) async fn authenticate(&self, peer: Peer, headers: &HeaderMap) -> Result<Identity, Denied> {
         if let Some(name) = peer.certificate {
             return Ok(Identity { name, role: Role::Admin });
         }
-        if self.token_file.is_none() && self.named_tokens_file.is_none() {
+        if self.token_file.is_none() && self.named_tokens_file.is_none() && self.cluster_tokens().is_empty() {
             let reason = "this request needs a client certificate: pass --cert and --key, or set token_file at the agent";
             return Err((StatusCode::FORBIDDEN, reason.to_owned()));
         }
@@ -111,6 +123,9 @@ impl Authenticator {
             && file_has_token(file, presented).await?
         {
             return Ok(Some(Identity { name: "proxy token".to_owned(), role: Role::Proxy }));
+        }
+        if let Some(token) = self.cluster_tokens().into_iter().find(|token| token.matches(presented)) {
+            return Ok(Some(token.identity));
         }
         let Some(file) = &self.named_tokens_file else { return Ok(None) };
         let text = tokio::fs::read_to_string(file).await.map_err(|error| error.to_string());

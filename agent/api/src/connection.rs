@@ -34,6 +34,7 @@ use crate::slot::MovableSlot;
 const TLS_HANDSHAKE: u8 = 0x16;
 /// How long a client whose handshake failed may take to read the alert.
 const TLS_ALERT_TIMEOUT: Duration = Duration::from_secs(1);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const BUFFER_MAX: usize = 64 * 1024;
 /// The connection is closed if the client reads nothing of a response for this long.
 const SEND_TIMEOUT_MS: u32 = 30_000;
@@ -43,7 +44,7 @@ pub(crate) struct Connection {
     pub(crate) slot: Slot,
     pub(crate) handler: Arc<Handler>,
     pub(crate) options: Arc<ApiOptions>,
-    /// Lets a running request finish when the listener closes.
+    /// Makes a closing listener wait for this connection.
     pub(crate) watcher: Watcher,
     /// True once the port closes.
     pub(crate) stopped: watch::Receiver<bool>,
@@ -63,10 +64,13 @@ struct ClientCertificate {
 impl Connection {
     /// Serves requests until the client disconnects, times out or is evicted.
     pub(crate) async fn serve(self, stream: TcpStream) {
-        let Self { client_ip, slot, handler, options, watcher, mut stopped } = self;
+        let Self { client_ip, slot, handler, options, watcher: _watcher, mut stopped } = self;
         // Ignore errors: these socket options only affect timing.
         let _ = stream.set_nodelay(true);
         let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT_MS);
+        // An SQL session may be idle for hours, so only keepalives find a dead client.
+        let _ = rustix::net::sockopt::set_socket_keepalive(&stream, true);
+        let _ = rustix::net::sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE);
         let negotiated = tokio::select! {
             biased;
             () = slot.evicted() => None,
@@ -76,12 +80,12 @@ impl Connection {
         };
         let slot = MovableSlot::new(client_ip, slot);
         match negotiated {
-            Some((Transport::Plain(stream), peer)) => serve_http(stream, handler, (peer, None), slot, &options, watcher).await,
+            Some((Transport::Plain(stream), peer)) => serve_http(stream, handler, (peer, None), slot, &options, stopped).await,
             Some((Transport::Tls(stream), peer)) => {
                 // Peer certificates are present only if the configured verifier has accepted them.
                 let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
                 let cert = chain.zip(options.tls.clone()).map(|(chain, tls)| Arc::new(ClientCertificate { chain, tls }));
-                serve_http(stream, handler, (peer, cert), slot, &options, watcher).await;
+                serve_http(stream, handler, (peer, cert), slot, &options, stopped).await;
             }
             None => {}
         }
@@ -124,7 +128,7 @@ async fn serve_http<S>(
     (peer, cert): (Peer, Option<Arc<ClientCertificate>>),
     slot: MovableSlot,
     options: &ApiOptions,
-    watcher: Watcher,
+    mut stopped: watch::Receiver<bool>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -148,11 +152,22 @@ async fn serve_http<S>(
         .timer(TokioTimer::new())
         .header_read_timeout(options.header_timeout)
         .max_buf_size(BUFFER_MAX)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades();
+    let mut served = std::pin::pin!(served);
+    let until_stopped = async {
+        tokio::select! {
+            ended = &mut served => return ended,
+            _ = stopped.wait_for(|stop| *stop) => {}
+        }
+        // A running request may finish.
+        served.as_mut().graceful_shutdown();
+        served.await
+    };
     tokio::select! {
         biased;
         () = slot.evicted() => tracing::debug!("Closed an API connection to admit a newer one"),
-        ended = watcher.watch(served) => if let Err(error) = ended {
+        ended = until_stopped => if let Err(error) = ended {
             tracing::debug!(%error, "API connection ended");
         }
     }

@@ -20,6 +20,11 @@ pub trait Diagnostics: Send + Sync {
 
     /// Sends a message to every notification target, and returns each result.
     async fn test_notifications(&self, actor: &str) -> Result<Value, ActError>;
+
+    /// The default lets implementations written for an earlier release compile.
+    fn operations(&self) -> Option<std::sync::Arc<dyn crate::Operations>> {
+        None
+    }
 }
 
 /// The data that [`Diagnostics::read`] returns.

@@ -22,6 +22,7 @@ use crate::body::{Reply, error_reply, json_object, json_reply, not_allowed};
 use crate::diagnostics::{Diagnostics, Topic};
 use crate::health::Check;
 use crate::metrics::Metrics;
+use crate::operations;
 use crate::query::{self, Query};
 use crate::{actions, config};
 
@@ -46,7 +47,9 @@ impl Handler {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         let is_head = request.method() == Method::HEAD;
-        let mut reply = match timeout(self.request_timeout, self.route(request, peer)).await {
+        let is_operation = operations::PATHS.contains(&request.uri().path());
+        let limit = if is_operation { operations::TIMEOUT } else { self.request_timeout };
+        let mut reply = match timeout(limit, self.route(request, peer)).await {
             Ok(reply) => reply,
             Err(_) => {
                 let message = "timed out: the outcome is unknown, check /cluster before you retry";
@@ -83,7 +86,8 @@ impl Handler {
         }
         let (methods, private): (_, &[Method]) = match path {
             "/config" => ("GET, HEAD, PATCH, PUT", &[Method::PATCH, Method::PUT]),
-            "/journal" => ("GET, POST", &[Method::GET, Method::POST]),
+            "/parameters" => ("GET", &[Method::GET]),
+            "/journal" | "/configuration" | "/restart" => ("GET, POST", &[Method::GET, Method::POST]),
             "/log-level" => ("PUT", &[Method::PUT]),
             "/backups" | "/restore" => ("GET, HEAD, POST", &[Method::POST]),
             "/switchover"
@@ -99,6 +103,8 @@ impl Handler {
             | "/verify"
             | "/passwords"
             | "/cut"
+            | "/kill"
+            | "/sql"
             | "/notifications/test" => ("POST", &[Method::POST]),
             path if proxy::PATHS.contains(&path) => ("POST", &[Method::POST]),
             path if path == "/whoami" || Topic::from_path(path, &query).is_some() => ("GET", &[Method::GET]),

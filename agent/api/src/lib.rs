@@ -28,6 +28,7 @@ mod handler;
 mod health;
 mod lag;
 pub mod metrics;
+mod operations;
 mod patroni;
 mod proxies;
 mod query;
@@ -40,5 +41,6 @@ pub use backend::{ActError, Action, Backend, BarrierRequest, Hidden, NewPassword
 pub use certificates::Certificates;
 pub use diagnostics::{Diagnostics, Topic};
 pub use metrics::Metrics;
+pub use operations::Operations;
 pub use proxies::{ProxyBackend, ProxySessions};
 pub use server::{Api, ApiError, ApiOptions, MemberServices};

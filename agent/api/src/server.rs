@@ -119,7 +119,8 @@ impl Api {
         let listener = listen(options.listen).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         let auth = Authenticator::new(options.token_file.clone(), options.token_needs_tls)
-            .with_role_tokens(named_tokens_file, proxy_token_file);
+            .with_role_tokens(named_tokens_file, proxy_token_file)
+            .with_cluster_tokens(diagnostics.as_ref().and_then(|diagnostics| diagnostics.operations()));
         let port = metrics.port.clone();
         let (stop, stopped) = watch::channel(false);
         let proxies = proxies.map(|backend| ProxyHandler::new(backend, stopped.clone()));

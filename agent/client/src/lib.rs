@@ -8,7 +8,7 @@ use std::io;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, DATE, HOST};
+use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, DATE, HOST, HeaderValue, UPGRADE};
 pub use hyper::{Method, StatusCode};
 use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
@@ -75,22 +75,31 @@ impl Connection {
         Ok(Self(Box::new(stream)))
     }
 
+    /// Asks the agent to turn this connection into a stream of `protocol`. The inner error is the agent's refusal.
+    pub async fn upgrade(
+        self,
+        host: &str,
+        request: Request<'_>,
+        protocol: &'static str,
+    ) -> Result<Result<impl AsyncRead + AsyncWrite + Unpin + use<>, Reply>, Error> {
+        let mut request = request.build(host)?;
+        request
+            .headers_mut()
+            .extend([(CONNECTION, HeaderValue::from_static("upgrade")), (UPGRADE, HeaderValue::from_static(protocol))]);
+        let (mut sender, connection) = http1::handshake(TokioIo::new(self.0)).await?;
+        tokio::spawn(connection.with_upgrades());
+        let response = sender.send_request(request).await?;
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            return Reply::read(response).await.map(Err);
+        }
+        Ok(Ok(TokioIo::new(hyper::upgrade::on(response).await?)))
+    }
+
     /// Sends `request` with the header `Host: host`, and reads the reply.
     pub async fn send(self, host: &str, request: Request<'_>) -> Result<Reply, Error> {
-        let mut head = hyper::Request::builder().method(request.method).uri(request.path).header(HOST, host);
-        if let Some(token) = request.token {
-            head = head.header(AUTHORIZATION, format!("Bearer {token}"));
-        }
-        let body = Full::<Bytes>::from(request.body.map(Value::to_string).unwrap_or_default());
-        let request = head.header(CONTENT_TYPE, "application/json").body(body).map_err(|_| Error::Invalid)?;
+        let request = request.build(host)?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(self.0)).await?;
-        let mut exchange = std::pin::pin!(async {
-            let (head, body) = sender.send_request(request).await?.into_parts();
-            let body = Limited::new(body, REPLY_MAX).collect().await.map_err(|error| Error::Broken(error.to_string()))?;
-            let date = head.headers.get(DATE).and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
-            let is_withheld = head.headers.contains_key("regent-details");
-            Ok(Reply { status: head.status, date, is_withheld, body: body.to_bytes() })
-        });
+        let mut exchange = std::pin::pin!(async { Reply::read(sender.send_request(request).await?).await });
         tokio::select! {
             biased;
             reply = &mut exchange => reply,
@@ -101,6 +110,15 @@ impl Connection {
 }
 
 impl<'a> Request<'a> {
+    fn build(self, host: &str) -> Result<hyper::Request<Full<Bytes>>, Error> {
+        let mut head = hyper::Request::builder().method(self.method).uri(self.path).header(HOST, host);
+        if let Some(token) = self.token {
+            head = head.header(AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let body = Full::from(self.body.map(Value::to_string).unwrap_or_default());
+        head.header(CONTENT_TYPE, "application/json").body(body).map_err(|_| Error::Invalid)
+    }
+
     /// `GET path`, without a token.
     #[must_use]
     pub fn get(path: &'a str) -> Self {
@@ -109,6 +127,14 @@ impl<'a> Request<'a> {
 }
 
 impl Reply {
+    async fn read(response: hyper::Response<hyper::body::Incoming>) -> Result<Self, Error> {
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, REPLY_MAX).collect().await.map_err(|error| Error::Broken(error.to_string()))?;
+        let date = head.headers.get(DATE).and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
+        let is_withheld = head.headers.contains_key("regent-details");
+        Ok(Self { status: head.status, date, is_withheld, body: body.to_bytes() })
+    }
+
     /// Whether another token might get a better reply.
     #[must_use]
     pub fn lacks_credentials(&self) -> bool {

@@ -4,6 +4,7 @@
 //! primary, since when, and at what position. On the primary it uploads new WAL or binlog data every `interval_s`. On a replica
 //! or a backup host it runs `regent backup` on schedule. It reports the backup status to the agent in `backup.json`.
 
+mod agent_requests;
 mod backup_schedule;
 mod base_backups;
 mod disposals;
@@ -73,6 +74,9 @@ pub struct Args {
     /// Exit when the parent process exits.
     #[arg(long, hide = true)]
     beside: bool,
+    /// Wait until backups are configured, instead of failing.
+    #[arg(long, env = "REGENT_WAIT_FOR_BACKUPS")]
+    wait: bool,
 }
 
 struct Archiver {
@@ -81,6 +85,7 @@ struct Archiver {
     backup: Backup,
     /// Modification times of the repository's options file and key file.
     mtimes: Vec<Option<SystemTime>>,
+    cluster_values: regent_core::configuration::Values,
     _lock: fs::File,
     store: Repository,
     agent: Agent,
@@ -107,7 +112,7 @@ struct StopSignals {
 enum StopCause {
     /// A stop signal arrived, or the parent process exited.
     Shutdown,
-    /// The repository's options file or key file changed.
+    /// The backup configuration changed, or a rolling restart has reached this member.
     Reload,
 }
 
@@ -120,11 +125,22 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(8).build()?;
     LocalSet::new().block_on(&runtime, async {
         let mut signals = StopSignals::listen()?;
+        if !args.source.is_pod() {
+            tokio::task::spawn_local(agent_requests::answer_checks(
+                args.source.clone(),
+                args.source.load_host_files()?.exchange().to_owned(),
+            ));
+        }
         // In a pod, errors are retried: exiting would make the pod unready, and the cause may be fixed meanwhile.
         let mut shared_dir = args.source.is_pod().then(pod::state_dir);
+        let binary = regent_node::own_binary::path();
         loop {
+            let open = async {
+                await_configuration(args, &binary, &orphaned).await?;
+                Archiver::open(&args.source).await
+            };
             let opened = tokio::select! {
-                opened = Archiver::open(&args.source) => opened,
+                opened = Box::pin(open) => opened,
                 () = signals.recv() => return Ok(()),
             };
             match opened {
@@ -134,6 +150,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
                         return Ok(());
                     }
                 }
+                Err(_) if orphaned() => return Ok(()),
                 Err(error) => {
                     let Some(shared_dir) = &shared_dir else { return Err(error) };
                     tracing::error!("{error:#}");
@@ -146,6 +163,21 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             }
         }
     })
+}
+
+/// On a host, idles while backups are off, so that `regentctl config` can turn them on.
+async fn await_configuration(args: &Args, binary: &Path, orphaned: impl Fn() -> bool) -> anyhow::Result<()> {
+    while !args.source.is_pod() && !orphaned() {
+        let config = args.source.load_for_backups()?;
+        agent_requests::restart_if_requested(config.exchange(), binary)?;
+        if config.backup.is_some() || !(args.wait || args.beside) {
+            break;
+        }
+        // A leftover status would make the agent retain WAL or binlog, and report failing backups.
+        let _absent = fs::remove_file(config.exchange().join(backup_status::FILE));
+        tokio::time::sleep(agent_requests::POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Modification times of the options file and key file. A mounted Secret changes through its `..data` symlink.
@@ -189,6 +221,8 @@ impl StopSignals {
 
 impl Archiver {
     async fn open(source: &ConfigSource) -> anyhow::Result<Self> {
+        // Read first, so that a change in between causes another reload.
+        let cluster_values = agent_requests::cluster_values(source.load_host_files()?.exchange());
         let config = source.load_for_backups()?;
         let missing = || {
             Reason::ConfigInvalid
@@ -226,6 +260,7 @@ impl Archiver {
             data_dir: data,
             backup,
             mtimes,
+            cluster_values,
             store,
         })
     }
@@ -238,7 +273,7 @@ impl Archiver {
         let journal = tokio::task::spawn_local(crate::journal::keep_archiving(journal, self.config.exchange().to_owned()));
         while !orphaned() {
             // Reload only when idle. A running backup or restore has loaded its own copy of the options.
-            if !self.backups.is_busy() && option_mtimes(&self.backup) != self.mtimes {
+            if !self.backups.is_busy() && self.is_outdated() {
                 tracing::info!("Reloading the changed repository options");
                 cause = StopCause::Reload;
                 break;
@@ -264,6 +299,13 @@ impl Archiver {
             self.finish().await;
         }
         Ok(cause)
+    }
+
+    fn is_outdated(&self) -> bool {
+        let exchange = self.config.exchange();
+        option_mtimes(&self.backup) != self.mtimes
+            || agent_requests::cluster_values(exchange) != self.cluster_values
+            || agent_requests::is_restart_requested(exchange)
     }
 
     /// Sleeps until the next round. Retention reports that arrive meanwhile are published at once.

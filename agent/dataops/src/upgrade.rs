@@ -16,12 +16,11 @@ use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
 pub(crate) use online::{discard, run_step};
-use regent_archive::Agent;
 use regent_core::member::Record;
-use regent_core::settings::Durability;
-use regent_core::{EngineKind, MemberId, Reason};
+use regent_core::{ClusterState, EngineKind, MemberId, Reason};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
+use regent_node::state::configuration;
 use regent_node::state::record::RecordFile;
 use regent_sys::file::with_suffix;
 use regent_sys::fs;
@@ -84,8 +83,6 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 
 async fn rehearse(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow::Result<()> {
     RollbackData::for_new_restore(config)?;
-    let live = Agent::new(config.listen.host, config.listen.api)?.settings().await?;
-    check_durability(config, live.durability, live.required_acks)?;
     let workspace = Workspace::new(config, me, binaries)?;
     let started = Instant::now();
     let result = async {
@@ -118,7 +115,9 @@ async fn upgrade(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow
     let rollback = RollbackData::for_new_restore(config)?;
     let record = RecordFile::new(&config.directory, &config.cluster, me.0).read().map_err(anyhow::Error::msg)?;
     let epoch = last_primary_epoch(&record)?;
-    check_raft_state(config, me).await?;
+    let state = keep_settings(config, me)?;
+    let others = state.members.iter().filter(|(id, _)| **id != me);
+    check_stopped(others.map(|(_, other)| (other.name.as_str(), other.api_address.as_str()))).await?;
     let workspace = Workspace::new(config, me, binaries)?;
     // The supervisor's lock gives exclusive access to the data.
     let lock = TemporaryServer::open(config, me, workspace.data(), "a")
@@ -178,29 +177,17 @@ fn last_primary_epoch(record: &Record) -> anyhow::Result<u64> {
     }
 }
 
-/// Checks that all members in the Raft state are stopped, and that the configuration file, from which the new cluster bootstraps,
-/// has the current durability settings.
-async fn check_raft_state(config: &Config, me: MemberId) -> anyhow::Result<()> {
+/// Saves the cluster settings for the bootstrap of the upgraded cluster, which any member may lead. Returns the Raft state.
+fn keep_settings(config: &Config, me: MemberId) -> anyhow::Result<ClusterState> {
     // Read the Raft log as the agent's user, because that user owns its files and the log store opens them by path.
     let raft = fs::pin(config.directory.join("raft")).context("cannot open the Raft log")?;
-    let state = fs::as_owner_of(&fs::metadata(&raft)?, || {
+    fs::as_owner_of(&fs::metadata(&raft)?, || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let state = runtime.block_on(regent_consensus::last_state(raft.as_ref(), me, &config.cluster));
-        state.with_context(|| format!("cannot read the Raft log in {}", config.directory.display()))
-    })??;
-    check_durability(config, state.settings.durability, state.settings.required_acks)?;
-    let others = state.members.iter().filter(|(id, _)| **id != me);
-    check_stopped(others.map(|(_, other)| (other.name.as_str(), other.api_address.as_str()))).await
-}
-
-fn check_durability(config: &Config, durability: Durability, required_acks: u32) -> anyhow::Result<()> {
-    ensure!(
-        (durability, required_acks) == (config.settings.durability, config.settings.required_acks),
-        "the new cluster takes `settings` from the configuration file, which differ from those in effect: set durability {} \
-         and required_acks {required_acks} there on all members",
-        serde_json::to_string(&durability)?
-    );
-    Ok(())
+        let state = state.with_context(|| format!("cannot read the Raft log in {}", config.directory.display()))?;
+        configuration::write_json(&config.directory.join(configuration::UPGRADE_SETTINGS_FILE), &state.settings)?;
+        Ok(ClusterState::clone(&state))
+    })?
 }
 
 async fn set_aside_data(config: &Config, epoch: u64) -> anyhow::Result<()> {
@@ -212,6 +199,10 @@ async fn set_aside_data(config: &Config, epoch: u64) -> anyhow::Result<()> {
          upgrade on the last primary",
         record.newest.0
     );
+    // A repeated command finds the directory set aside already.
+    if config.directory.join("raft").exists() {
+        keep_settings(config, me).with_context(|| Reason::StillRunning.tag("stop Regent on this member first"))?;
+    }
     crate::restore::set_aside_data(config).await
 }
 

@@ -11,6 +11,7 @@ mod identity;
 pub mod ignored_files;
 mod move_in;
 mod notifications;
+mod overlay;
 pub(crate) mod parse_error;
 mod passwords;
 pub mod source;
@@ -48,7 +49,8 @@ pub struct Config {
     /// Never restore it from a backup. Required.
     pub directory: PathBuf,
     /// Directory through which the agent and `regent archive` communicate if they run as
-    /// [different users](../security/systemd.md). Default: `directory`.
+    /// [different users](../security/systemd.md). Default: `directory`. With the packaged units and no `backup` section in this
+    /// file, `/var/lib/regent/exchange`.
     #[serde(default)]
     pub exchange: Option<PathBuf>,
     /// The agent's listening address and ports. Required.
@@ -297,7 +299,7 @@ impl Config {
         self.exchange.as_deref().unwrap_or(&self.directory)
     }
 
-    /// Reads and validates a configuration file.
+    /// Reads and validates a configuration file, and applies the cluster configuration that the agent has saved.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         Self::load_for_backups(path).map(Self::strip_witness_server)
     }
@@ -305,6 +307,17 @@ impl Config {
     /// Like [`Config::load`], but keeps a witness's `database` and `supervisor` sections. On the backup host (the witness that
     /// `backup.member` names), they describe the temporary servers for backups and restore drills.
     pub fn load_for_backups(path: &Path) -> Result<Self, ConfigError> {
+        Self::parse_and_merge(path)?
+            .with_saved_cluster_values()
+            .map_err(|message| ConfigError::Invalid { path: path.to_owned(), message })
+    }
+
+    /// [`Config::load`] without the cluster configuration.
+    pub fn load_host_files(path: &Path) -> Result<Self, ConfigError> {
+        Self::parse_and_merge(path).map(Self::strip_witness_server)
+    }
+
+    fn parse_and_merge(path: &Path) -> Result<Self, ConfigError> {
         let mut config = Self::parse(path)?;
         config.merge_settings_file().map_err(|message| ConfigError::Invalid { path: path.to_owned(), message })?;
         Ok(config)
@@ -321,10 +334,11 @@ impl Config {
 
     fn parse(path: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        let config: Self = serde_saphyr::from_str(&text).map_err(|error| {
+        let mut config: Self = serde_saphyr::from_str(&text).map_err(|error| {
             let line = error.location().and_then(|location| usize::try_from(location.line()).ok());
             ConfigError::Parse { path: path.to_owned(), message: parse_error::explain(&text, line, &error.to_string()) }
         })?;
+        config.default_to_packaged_exchange();
         config.check().map_err(|message| ConfigError::Invalid { path: path.to_owned(), message })?;
         Ok(config)
     }

@@ -2,6 +2,7 @@
 
 pub mod backup_history;
 pub mod backup_status;
+pub mod configuration;
 pub mod data_mount;
 pub mod database_ca;
 pub mod disposals;

@@ -25,12 +25,16 @@ pub(crate) fn note_supervisor(shared: &Shared, hello: &Hello) {
 pub(crate) async fn watch(shared: Arc<Shared>) {
     loop {
         crate::tick::sleep(CHECK_INTERVAL).await;
-        let is_replaced = build::is_replaced(std::process::id());
-        shared.builds.send_modify(|builds| builds.agent_replaced = is_replaced);
-        if let Some(host) = shared.host.get()
-            && let Ok(RpcReply::Hello(hello)) = host.call_supervisor(Rpc::hello(), CHECK_INTERVAL).await
-        {
-            note_supervisor(&shared, &hello);
-        }
+        refresh(&shared, CHECK_INTERVAL).await;
+    }
+}
+
+pub(crate) async fn refresh(shared: &Shared, timeout: Duration) {
+    let is_replaced = build::is_replaced(std::process::id());
+    shared.builds.send_modify(|builds| builds.agent_replaced = is_replaced);
+    if let Some(host) = shared.host.get()
+        && let Ok(RpcReply::Hello(hello)) = host.call_supervisor(Rpc::hello(), timeout).await
+    {
+        note_supervisor(shared, &hello);
     }
 }

@@ -12,7 +12,9 @@ mod journal;
 mod kubernetes;
 mod membership;
 mod notify;
+mod operations;
 mod performance;
+mod process;
 mod proxies;
 mod security;
 mod server;
@@ -22,4 +24,5 @@ mod standby;
 mod task;
 mod tick;
 
-pub use event_loop::start::run;
+pub use event_loop::start::{run, run_on_host};
+pub use process::{Exit, HostProcess};

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use message::Message;
+pub(crate) use message::Message;
 use regent_journal::alerts::Delivery;
 use regent_node::clock;
 use regent_node::config::{Config, NotificationTarget};
@@ -18,10 +18,12 @@ use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use crate::journal::Journal;
+use crate::operations::peer::{self, Request};
+use crate::shared::Shared;
 
 /// The timeout of one webhook request. It is shorter than the API's request timeout, so that a test notification can report a
 /// slow receiver.
@@ -35,6 +37,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 /// Sends to one target.
 pub(crate) struct Notifier {
     config: Arc<Config>,
+    shared: Arc<Shared>,
     target: NotificationTarget,
     status: watch::Sender<Delivery>,
 }
@@ -51,15 +54,40 @@ impl From<String> for Failure {
 }
 
 impl Notifier {
-    /// Starts one task per target on the runtime for client traffic, where it cannot delay lease renewals.
-    pub(crate) fn start_all(config: &Arc<Config>, journal: &Arc<Journal>, traffic: &Handle) -> Vec<Arc<Self>> {
-        let start = |target: &NotificationTarget| {
-            let status = watch::Sender::new(Delivery { target: target.name.clone(), ..Delivery::default() });
-            let notifier = Arc::new(Self { config: Arc::clone(config), target: target.clone(), status });
-            traffic.spawn(Arc::clone(&notifier).follow_journal(Arc::clone(journal)));
-            notifier
-        };
-        config.notifications.iter().map(start).collect()
+    /// Runs one task per configured target, on the runtime for client traffic, where it cannot delay lease renewals.
+    pub(crate) fn start_all(shared: &Arc<Shared>, journal: &Arc<Journal>, traffic: &Handle) -> watch::Receiver<Vec<Arc<Self>>> {
+        let (notifiers, receiver) = watch::channel(Vec::<Arc<Self>>::new());
+        let (shared, journal, mut configs) = (Arc::clone(shared), Arc::clone(journal), shared.operations.config.subscribe());
+        traffic.spawn(async move {
+            let mut first_seq = journal.initial_seq;
+            loop {
+                let targets = shared.operations.config().notifications.clone();
+                let current: Vec<_> = targets.iter().map(|target| Arc::new(Self::new(&shared, target))).collect();
+                let _tasks: JoinSet<()> =
+                    current.iter().map(|each| Arc::clone(each).follow_journal(Arc::clone(&journal), first_seq)).collect();
+                // Forget removed targets, or they would get all the entries in between if they were added again.
+                let removed = notifiers
+                    .send_replace(current)
+                    .into_iter()
+                    .filter(|old| targets.iter().all(|new| new.name != old.target.name));
+                let cursors: Vec<PathBuf> = removed.map(|old| old.cursor_file(&journal)).collect();
+                let _absent = spawn_blocking(move || cursors.iter().try_for_each(regent_sys::fs::remove_file)).await;
+                if configs.wait_for(|config| config.notifications != targets).await.is_err() {
+                    return;
+                }
+                first_seq = *journal.newest_seq.borrow();
+            }
+        });
+        receiver
+    }
+
+    fn new(shared: &Arc<Shared>, target: &NotificationTarget) -> Self {
+        let status = watch::Sender::new(Delivery { target: target.name.clone(), ..Delivery::default() });
+        Self { config: shared.operations.config(), shared: Arc::clone(shared), target: target.clone(), status }
+    }
+
+    fn cursor_file(&self, journal: &Journal) -> PathBuf {
+        journal.directory.join(format!("{}.cursor", self.target.name))
     }
 
     pub(crate) fn status(&self) -> Delivery {
@@ -80,13 +108,13 @@ impl Notifier {
         self.status()
     }
 
-    async fn follow_journal(self: Arc<Self>, journal: Arc<Journal>) {
-        let file = journal.directory.join(format!("{}.cursor", self.target.name));
+    async fn follow_journal(self: Arc<Self>, journal: Arc<Journal>, first_seq: u64) {
+        let file = self.cursor_file(&journal);
         let path = file.clone();
         let read = move || regent_sys::fs::read_to_string(path).ok()?.parse().ok();
         let saved: Option<u64> = tokio::task::spawn_blocking(read).await.unwrap_or_default();
         // A new target does not receive earlier entries.
-        let (mut cursor, mut newest) = (saved.unwrap_or(journal.initial_seq), journal.newest_seq.subscribe());
+        let (mut cursor, mut newest) = (saved.unwrap_or(first_seq), journal.newest_seq.subscribe());
         if saved.is_none() {
             save_cursor(file.clone(), cursor).await;
         }
@@ -115,7 +143,10 @@ impl Notifier {
     }
 
     async fn try_deliver(&self, message: &Message) -> Result<(), Failure> {
-        self.send(message).await.inspect_err(|failure| self.report_failure(&failure.error))?;
+        let lacks_url =
+            self.config.witness && self.shared.operations.has_cluster_key(&format!("notifications.{}.url", self.target.name));
+        let result = if lacks_url { self.send_through_peer(message).await } else { self.send(message).await };
+        result.inspect_err(|failure| self.report_failure(&failure.error))?;
         self.status.send_modify(|status| (status.delivered_ms, status.error) = (Some(clock::wall_ms()), String::new()));
         Ok(())
     }
@@ -125,6 +156,20 @@ impl Notifier {
             tracing::warn!(name = self.target.name, error, "Cannot deliver a notification");
             self.status.send_modify(|status| error.clone_into(&mut status.error));
         }
+    }
+
+    /// A witness gets no secrets, so a database member sends for it.
+    async fn send_through_peer(&self, message: &Message) -> Result<(), Failure> {
+        let members: Vec<_> = self.shared.state().databases().map(|(id, _)| id).collect();
+        let mut result = Err("there is no database member".to_owned());
+        for member in members {
+            let request = Request::Notify { target: self.target.name.clone(), message: message.clone() };
+            result = peer::call(&self.shared, member, request, TIMEOUT).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        Ok(result?)
     }
 
     async fn send(&self, message: &Message) -> Result<(), Failure> {
@@ -142,6 +187,17 @@ impl Notifier {
             .clamp(RETRY_DELAY, RETRY_AFTER_MAX);
         Err(Failure { error: format!("the receiver answered {status}"), retry_delay })
     }
+}
+
+/// Sends a witness's message once.
+pub(crate) async fn relay(shared: &Arc<Shared>, name: &str, message: &Message) -> anyhow::Result<()> {
+    let config = shared.operations.config();
+    let target = config
+        .notifications
+        .iter()
+        .find(|target| target.name == name)
+        .ok_or_else(|| anyhow::anyhow!("there is no target {name}"))?;
+    Notifier::new(shared, target).send(message).await.map_err(|failure| anyhow::Error::msg(failure.error))
 }
 
 /// Builds the webhook request, with blocking I/O. Reads the target's files each time, so that a corrected URL or key needs no

@@ -116,6 +116,7 @@ pub(crate) struct Shared {
     pub(crate) external: Option<ExternalPrimary>,
     pub(crate) migration: logical::MigrationHandle,
     pub(crate) proxies: Proxies,
+    pub(crate) operations: crate::operations::Operations,
     /// How long the last demotion's preparation took, drain included. Zero without proxies.
     pub(crate) demotion_prepare_time: watch::Sender<Duration>,
 }
@@ -204,6 +205,7 @@ impl Shared {
 
     pub(crate) fn record_rejoin(&self, method: &str) {
         self.verify.invalidate();
+        self.operations.on_data_repaired();
         method.clone_into(&mut self.rejoin_method.write().unwrap_or_else(std::sync::PoisonError::into_inner));
     }
 

@@ -6,11 +6,13 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use regent_node::config::Config;
+use regent_runtime::HostProcess;
 use regent_sys::fs::{self, Permissions};
 
 use super::{ACCEPTED, POLL_INTERVAL, RELOAD_REQUEST, SOCKET, immutable_settings, ports, short_socket_path};
@@ -19,7 +21,7 @@ use crate::children::Children;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
-struct Reloader {
+pub(crate) struct Reloader {
     binary: PathBuf,
     config: PathBuf,
     /// The flags that pass this agent's ports and fixed settings to the new binary's configuration check.
@@ -28,21 +30,23 @@ struct Reloader {
 }
 
 /// Starts accepting `regent reload`. If that fails, for example on a full disk, the agent still runs.
-pub(crate) fn listen(config: &Config, path: &Path, children: &Children) {
+pub(crate) fn listen(config: &Config, path: &Path, children: &Children) -> Arc<Reloader> {
     // Prefer the path that the agent was started with: it may be a symlink that an upgrade repoints.
     let argv0 = std::env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
     let check_args =
         ports(config).map(|port| format!("--running-on={port}")).chain([format!("--running-as={}", immutable_settings(config))]);
-    let reloader = Reloader {
+    let reloader = Arc::new(Reloader {
         binary: argv0.unwrap_or_else(regent_node::own_binary::path),
         config: path.to_owned(),
         check_args: check_args.collect(),
         children: children.clone(),
-    };
+    });
+    let server = Arc::clone(&reloader);
     let thread = thread::Builder::new().name("reload".to_owned());
-    if let Err(error) = bind(&config.directory).and_then(|listener| thread.spawn(move || reloader.serve(&listener))) {
+    if let Err(error) = bind(&config.directory).and_then(|listener| thread.spawn(move || server.serve(&listener))) {
         tracing::warn!(%error, "This agent cannot be reloaded");
     }
+    reloader
 }
 
 fn bind(directory: &Path) -> io::Result<UnixListener> {
@@ -58,7 +62,40 @@ fn bind(directory: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
+impl HostProcess for Reloader {
+    fn read_host_files(&self) -> anyhow::Result<Config> {
+        Ok(Config::load_host_files(&self.config)?)
+    }
+
+    fn check_restart(&self) -> anyhow::Result<()> {
+        self.check()
+    }
+
+    fn ensure_archiver(&self) {
+        if self.children.supervisor.is_some() {
+            self.children.start_archiver(&self.config);
+        }
+    }
+
+    fn has_service_manager(&self) -> bool {
+        // Any descendant of a service inherits the variable, so the parent must be systemd itself.
+        self.children.supervisor.is_none()
+            && std::env::var_os("INVOCATION_ID").is_some()
+            && std::os::unix::process::parent_id() == 1
+    }
+}
+
 impl Reloader {
+    /// Runs the installed binary, after the agent has stopped for a rolling restart. Under systemd the process just ends, so that
+    /// a changed unit takes effect too.
+    pub(crate) fn restart(&self) -> anyhow::Result<()> {
+        if self.has_service_manager() {
+            return Ok(());
+        }
+        self.children.clone().stop()?;
+        bail!("cannot run {}: {}", self.binary.display(), Command::new(&self.binary).args(std::env::args_os().skip(1)).exec())
+    }
+
     fn serve(&self, listener: &UnixListener) {
         loop {
             let Ok((mut client, _)) = listener.accept() else {

@@ -6,11 +6,13 @@ use hyper::{Method, StatusCode};
 use regent_access::{Identity, Role};
 use regent_journal::{Reported, Request};
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 use super::{Handler, proxy, result_reply};
 use crate::auth::{Denied, Peer};
 use crate::body::{Reply, error_reply, read};
 use crate::diagnostics::{Diagnostics, Topic};
+use crate::operations::{self, Operations};
 use crate::query::{Query, flag};
 use crate::{ActError, actions, audit};
 
@@ -47,6 +49,7 @@ impl Handler {
                     match actions::check_dry_run(path, query, &body) {
                         Err(error) => result_reply(Err(error)),
                         Ok(()) if path == "/notifications/test" => result_reply(self.test_notifications(&record).await),
+                        Ok(()) if operations::PATHS.contains(&path) => self.operate(head, path, query, &body, &record).await,
                         Ok(()) => self.apply_change(&head.method, path, &body, query).await,
                     }
                 }
@@ -59,8 +62,30 @@ impl Handler {
     async fn read_private(&self, caller: &Identity, path: &str, query: &Query) -> Result<Value, ActError> {
         match Topic::from_path(path, query).transpose()? {
             Some(topic) => self.diagnostics()?.read(topic).await,
+            None if operations::PATHS.contains(&path) => self.operations()?.read(path).await,
             None => Ok(json!(caller)),
         }
+    }
+
+    async fn operate(&self, head: &Parts, path: &str, query: &Query, body: &[u8], record: &Request) -> Reply {
+        let mut body = match crate::body::json_object(body) {
+            Ok(body) => body,
+            Err(reply) => return *reply,
+        };
+        if flag(query, "dry_run") {
+            body["dry_run"] = json!(true);
+        }
+        match self.operations() {
+            Err(error) => result_reply(Err(error)),
+            Ok(backend) if path == "/sql" => {
+                operations::open_tunnel(&backend, head, body).await.unwrap_or_else(|error| result_reply(Err(error)))
+            }
+            Ok(backend) => result_reply(backend.change(path, body, record.actor.as_deref().unwrap_or_default()).await),
+        }
+    }
+
+    fn operations(&self) -> Result<Arc<dyn Operations>, ActError> {
+        self.diagnostics()?.operations().ok_or_else(not_joined_error)
     }
 
     async fn test_notifications(&self, record: &Request) -> Result<Value, ActError> {
@@ -98,6 +123,12 @@ fn authorize(caller: Identity, method: &Method, path: &str, query: &Query, peer:
     caller.require(needed).map_err(|reason| (StatusCode::FORBIDDEN, reason))?;
     if needed == Role::Proxy && !peer.tls {
         return Err((StatusCode::FORBIDDEN, "a proxy's requests are accepted only over TLS: use https://".to_owned()));
+    }
+    if matches!(path, "/configuration" | "/sql") && method == Method::POST && peer.is_remote_plaintext {
+        return Err((
+            StatusCode::FORBIDDEN,
+            "this request may carry secrets, and is accepted only over TLS: use https://".to_owned(),
+        ));
     }
     if path == "/passwords" && peer.is_remote_plaintext {
         return Err((StatusCode::FORBIDDEN, "passwords are accepted only over TLS: use https://".to_owned()));

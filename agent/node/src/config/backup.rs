@@ -6,12 +6,12 @@ use regent_archive::paged::UploadOptions;
 use regent_archive::{Limits, RetentionPolicy, Schedule, StoreSettings};
 use regent_core::EngineKind;
 use regent_journal::disposal::check_deadline;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::Config;
 
 /// Backups; the same on all members.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Backup {
     /// Backup repository: `s3://bucket/path`, `gs://bucket/path`, `az://container/path` or `file:///directory`. All members must
@@ -83,7 +83,7 @@ pub struct Backup {
 }
 
 /// How a base backup reads the database.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Method {
     /// From a temporary copy.

@@ -190,13 +190,11 @@ impl Config {
     pub fn merge_settings_file(&mut self) -> Result<(), String> {
         let Some(database) = &mut self.database else { return Ok(()) };
         let Some(file) = &database.server_settings_file else { return Ok(()) };
-        let invalid = |reason: String| {
-            format!(
-                "database.server_settings_file: {}: {reason}; copy it from the member whose data were adopted",
-                file.display()
-            )
-        };
-        let text = std::fs::read_to_string(file).map_err(|error| invalid(error.to_string()))?;
+        let invalid = |reason: String| format!("database.server_settings_file: {}: {reason}", file.display());
+        let text = std::fs::read_to_string(file).map_err(|error| match error.kind() {
+            std::io::ErrorKind::NotFound => invalid(format!("{error}; copy it from the member whose data were adopted")),
+            _ => invalid(error.to_string()),
+        })?;
         let from_file: BTreeMap<String, String> = serde_saphyr::from_str(&text).map_err(|error| invalid(error.to_string()))?;
         let inline_names: BTreeSet<String> = database.server_settings.keys().map(|name| canonical_name(name)).collect();
         database.server_settings.extend(from_file.into_iter().filter(|(name, _)| !inline_names.contains(&canonical_name(name))));

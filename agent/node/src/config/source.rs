@@ -32,6 +32,11 @@ impl ConfigSource {
         self.config.as_ref().map_or_else(pod::settings, |path| Ok(Config::load_for_backups(path)?))
     }
 
+    /// Like [`Self::load_for_backups`], without the cluster configuration.
+    pub fn load_host_files(&self) -> anyhow::Result<Config> {
+        self.config.as_ref().map_or_else(pod::settings, |path| Ok(Config::parse_and_merge(path)?))
+    }
+
     /// Like [`Self::load`], without `server_settings_file`, which may not exist yet.
     pub fn load_unmerged(&self) -> anyhow::Result<Config> {
         match &self.config {

@@ -27,7 +27,7 @@ const UNFINISHED_SUFFIX: &str = ".unfinished";
 pub fn settings() -> anyhow::Result<Config> {
     let mut config = base_config()?;
     inherited::apply(&mut config)?;
-    Ok(config)
+    config.with_archivers_copy().map_err(anyhow::Error::msg)
 }
 
 /// Like [`settings`], but does not load the adopted server's parameters. When an adoption starts, their file does not exist yet.

@@ -352,6 +352,7 @@ mod tests {
             expects_spaces: true,
             sees_crowds: true,
             has_diagnostics: true,
+            checks_server: true,
             can_suspend: false,
             suspended: false,
             expiry: Default::default(),

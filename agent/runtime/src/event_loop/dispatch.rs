@@ -58,6 +58,7 @@ impl Runtime {
                 };
                 let _sent = reply.send(obstacle);
             }
+            Event::RestartServer(requested) => self.member.set_restart_requested(requested),
             Event::Stop => self.begin_shutdown(),
         }
     }

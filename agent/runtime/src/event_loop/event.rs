@@ -44,6 +44,8 @@ pub(crate) enum Event {
     Reclone,
     /// Asks what would block a switchover now.
     CheckSwitchover(Option<MemberId>, oneshot::Sender<Option<String>>),
+    /// A rolling restart requests a restart of the server, or withdraws the request.
+    RestartServer(bool),
     /// The agent or its supervisor received SIGTERM.
     Stop,
 }

@@ -65,8 +65,10 @@ impl Runtime {
     fn executor(&self) -> Option<Executor> {
         let engine = Arc::clone(self.engine.as_ref()?);
         let (shared, state) = (Arc::clone(&self.shared), self.state_tx.subscribe());
-        let min =
-            if self.member.state().stopped && !self.member.expects_shutdown() { CLUSTER_STOP_TIMEOUT } else { Duration::ZERO };
+        let is_rolling = self.member.is_restart_requested() && !self.member.expects_shutdown()
+            || self.shared.operations.restarts_agent.load(std::sync::atomic::Ordering::Relaxed);
+        let is_planned = is_rolling || self.member.state().stopped && !self.member.expects_shutdown();
+        let min = if is_planned { CLUSTER_STOP_TIMEOUT } else { Duration::ZERO };
         let ending_epoch = self.member.writable_epoch().filter(|_| self.member.is_ending_writes());
         Some(Executor { shared, engine, state, stop_timeout: self.config.stop_timeout().max(min), ending_epoch })
     }

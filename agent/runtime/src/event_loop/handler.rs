@@ -110,6 +110,10 @@ impl PeerHandler for Handler {
         }
     }
 
+    async fn handle_operation(&self, from: MemberId, request: serde_json::Value) -> Option<serde_json::Value> {
+        Some(crate::operations::peer::handle(&self.shared, from, request).await)
+    }
+
     async fn serve_clone(&self, from: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String> {
         let Some(engine) = &self.engine else { return Err("a witness has no data".to_owned()) };
         clone_stream::serve_clone(Arc::clone(&self.shared), Arc::clone(engine), from).await

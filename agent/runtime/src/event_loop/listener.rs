@@ -128,6 +128,7 @@ impl Listener {
         tracing::warn!(reason, "Server ended");
         if exited.code != Some(0) {
             self.shared.crash_reason.send_replace(reason.clone());
+            self.shared.operations.on_start_failed(&reason, &exited.tail);
         }
         self.send(Input::Exited { reason }).await;
         if let Some((reason, may_wait)) = exit_diagnosis::unusable(&exited.tail).filter(|_| starting) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
@@ -45,6 +45,7 @@ use crate::kubernetes::KubernetesReporter;
 use crate::membership::joining::Membership;
 use crate::membership::leaving::Departure;
 use crate::membership::{joining, leaving, members, quorum_loss};
+use crate::operations::{self, Operations, OperationsApi};
 use crate::proxies::Proxies;
 use crate::proxies::backend::AgentProxyBackend;
 use crate::security::password_recovery::PasswordRecovery;
@@ -53,19 +54,43 @@ use crate::security::{certificate, passwords, replication_tls};
 use crate::server::preflight::Preflight;
 use crate::server::probes::Prober;
 use crate::shared::Shared;
-use crate::standby;
+use crate::{Exit, HostProcess, standby};
 
 /// Router limits, far above what a server accepts.
 const CONNECTIONS_MAX: usize = 20_000;
 const HELD_CLIENTS_MAX: usize = 5_000;
+const SUPERVISOR_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs an agent until it is asked to stop. Client connections are served on the `traffic` runtime.
 pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, traffic: &Handle) -> anyhow::Result<()> {
-    let config = Arc::new(config);
+    Box::pin(run_agent(config, logs, in_pod, None, traffic)).await.map(drop)
+}
+
+/// Like [`run`], for an agent that a rolling restart can replace. `config` has only the host's files.
+pub async fn run_on_host(
+    config: Config,
+    logs: LogControl,
+    process: Arc<dyn HostProcess>,
+    traffic: &Handle,
+) -> anyhow::Result<Exit> {
+    Box::pin(run_agent(config, logs, None, Some(process), traffic)).await
+}
+
+async fn run_agent(
+    mut config: Config,
+    logs: LogControl,
+    in_pod: Option<PodContext>,
+    process: Option<Arc<dyn HostProcess>>,
+    traffic: &Handle,
+) -> anyhow::Result<Exit> {
     regent_node::ports::reserve(config.server_ports());
     crate::tick::align(&config.cluster);
     regent_sys::fs::create_dir_all(&config.directory).with_context(|| format!("cannot create {}", config.directory.display()))?;
     disk_reserve::release_if_full(&config.directory);
+    if let Err(error) = operations::reconcile::inherit(&mut config) {
+        tracing::warn!("Cannot take over the configuration from before the restore or upgrade: {error:#}");
+    }
+    let config = Arc::new(config);
     // Reports configuration errors before any request to the cluster.
     check(&config)?;
     if let Some(message) = regent_node::config::ignored_files::warning(&config) {
@@ -91,7 +116,8 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     let dns = crate::dns_file::open(&config.directory);
     let router = start_router(&config, &registry, traffic, Arc::clone(&dns))?;
     let (sender, events) = mpsc::channel(QUEUE_LEN);
-    let shared = Arc::new(new_shared(&config, &membership, in_pod.as_ref(), sender, &api_metrics));
+    let operations = Operations::new(&config, process.clone(), engine.clone());
+    let shared = Arc::new(new_shared(&config, &membership, in_pod.as_ref(), sender, &api_metrics, operations));
     let consensus = start_consensus(&config, &membership, &shared, engine.clone(), dns).await?;
     let raft = api_metrics.raft.clone();
     consensus.on_write(move |elapsed| raft.fsync(elapsed));
@@ -108,6 +134,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     if !config.witness {
         listener::connect(&config, &shared, engine.clone(), departure.clone())?;
     }
+    operations::start(&shared);
     let standby = engine.as_ref().and_then(|engine| standby::Standby::start(&shared, engine));
     let records = spawn_record_writer(records, &shared, record.clone());
     let (state_tx, state_rx) = watch::channel(Arc::clone(&consensus.state().borrow().state));
@@ -135,9 +162,10 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     let backend = Arc::new(ApiBridge::new(AgentBackend::new(&config, Arc::clone(&shared), engine.clone(), logs)));
     let journal = Journal::start(&config, &shared).context("cannot start the journal's thread")?;
     let api = {
+        let operations = OperationsApi::new(&shared);
         let _traffic = traffic.enter();
         let certificates = ApiCertificates::of_member(membership.tls.clone(), consensus.state());
-        let diagnostics = AgentDiagnostics::start(&config, &shared, engine.as_ref(), &journal, traffic);
+        let diagnostics = AgentDiagnostics::start(&config, &shared, engine.as_ref(), &journal, operations, traffic);
         let proxies = Arc::new(AgentProxyBackend::new(Arc::clone(&shared), engine.clone()));
         backend::serve(&config, certificates, backend, api_metrics, Some(diagnostics), Some(proxies))?
     };
@@ -211,7 +239,20 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     api.shutdown().await;
     router.shutdown().await;
     consensus.shutdown().await;
-    Ok(())
+    Ok(prepare_exit(&shared, process.as_deref()).await)
+}
+
+/// In a rolling restart, ends the supervisor too, so that the service manager starts the installed one.
+async fn prepare_exit(shared: &Shared, process: Option<&dyn HostProcess>) -> Exit {
+    if !shared.operations.restarts_agent.load(Ordering::Relaxed) {
+        return Exit::Shutdown;
+    }
+    if let Some(host) = shared.host.get().filter(|_| process.is_some_and(HostProcess::has_service_manager))
+        && let Err(error) = host.call_supervisor(regent_supervisor::protocol::Rpc::Exit, SUPERVISOR_EXIT_TIMEOUT).await
+    {
+        tracing::warn!(%error, "The supervisor may keep running its previous version");
+    }
+    Exit::Restart
 }
 
 fn new_shared(
@@ -220,6 +261,7 @@ fn new_shared(
     in_pod: Option<&PodContext>,
     events: mpsc::Sender<Event>,
     metrics: &Arc<ApiMetrics>,
+    operations: Operations,
 ) -> Shared {
     let external = config.move_in.as_ref().filter(|source| source.is_primary());
     Shared {
@@ -279,6 +321,7 @@ fn new_shared(
         cdc: crate::data::cdc::CdcStatus::default(),
         external: external.and_then(|source| regent_node::external::ExternalPrimary::new(source, &config.directory)),
         proxies: Proxies::new(membership.id, config.engine),
+        operations,
         demotion_prepare_time: watch::Sender::default(),
         migration: crate::standby::logical::MigrationHandle::default(),
     }
@@ -406,6 +449,7 @@ fn watch_signals(shared: &Arc<Shared>, departure: Option<&Arc<Departure>>, engin
                     std::process::exit(0);
                 }
                 tracing::info!("Shutdown requested: handing over this member's roles first");
+                shared.operations.restarts_agent.store(false, Ordering::Relaxed);
                 shared.send(Event::Stop).await;
             }
         });

@@ -63,6 +63,7 @@ impl Runtime {
         report.warnings.extend(self.shared.client_rules.warning(self.member.state(), self.member.is_serving()));
         report.warnings.extend(self.shared.external.as_ref().and_then(regent_node::external::ExternalPrimary::warnings));
         report.warnings.extend(self.shared.migration.warning());
+        report.warnings.extend(self.shared.operations.warnings());
     }
 
     pub(crate) fn member_view(&self, now: Clocks) -> MemberView {

@@ -136,13 +136,17 @@ impl AgentBackend {
     }
 
     async fn propose(&self, command: Command) -> Result<Value, ActError> {
-        match self.shared.consensus().propose(command, ACTION_TIMEOUT).await {
-            Ok(Applied::Rejected(rejection)) => Err(ActError::Conflict(rejection.to_string())),
-            Ok(applied) => Ok(json!({ "result": applied.to_string() })),
-            Err(error @ (ProposeError::NotLeader(_) | ProposeError::Timeout(_))) => Err(ActError::Unavailable(error.to_string())),
-            Err(error @ ProposeError::Refused(_)) => Err(ActError::Conflict(error.to_string())),
-            Err(error @ ProposeError::Unknown(_)) => Err(ActError::Unknown(error.to_string())),
-        }
+        propose(&self.shared, command).await
+    }
+}
+
+pub(crate) async fn propose(shared: &Shared, command: Command) -> Result<Value, ActError> {
+    match shared.consensus().propose(command, ACTION_TIMEOUT).await {
+        Ok(Applied::Rejected(rejection)) => Err(ActError::Conflict(rejection.to_string())),
+        Ok(applied) => Ok(json!({ "result": applied.to_string() })),
+        Err(error @ (ProposeError::NotLeader(_) | ProposeError::Timeout(_))) => Err(ActError::Unavailable(error.to_string())),
+        Err(error @ ProposeError::Refused(_)) => Err(ActError::Conflict(error.to_string())),
+        Err(error @ ProposeError::Unknown(_)) => Err(ActError::Unknown(error.to_string())),
     }
 }
 

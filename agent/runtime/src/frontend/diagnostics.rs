@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 
 use crate::journal::Journal;
 use crate::notify::Notifier;
+use crate::operations::OperationsApi;
 use crate::performance::Sampler;
 use crate::server::inspector::Inspector;
 use crate::shared::Shared;
@@ -23,7 +24,8 @@ pub(crate) struct AgentDiagnostics {
     shared: Arc<Shared>,
     engine: Option<Arc<dyn DatabaseEngine>>,
     journal: Arc<Journal>,
-    notifiers: Vec<Arc<Notifier>>,
+    notifiers: tokio::sync::watch::Receiver<Vec<Arc<Notifier>>>,
+    operations: Arc<OperationsApi>,
     sampler: Option<Arc<Sampler>>,
     inspector: Inspector,
 }
@@ -34,13 +36,23 @@ impl AgentDiagnostics {
         shared: &Arc<Shared>,
         engine: Option<&Arc<dyn DatabaseEngine>>,
         journal: &Arc<Journal>,
+        operations: OperationsApi,
         traffic: &Handle,
     ) -> Arc<dyn Diagnostics> {
-        let notifiers = Notifier::start_all(config, journal, traffic);
+        let notifiers = Notifier::start_all(shared, journal, traffic);
         let sampler = engine.filter(|_| config.performance).map(|engine| Sampler::start(engine.profiler(), shared, traffic));
         let inspector = Inspector::new(shared);
         let (config, shared, journal) = (Arc::clone(config), Arc::clone(shared), Arc::clone(journal));
-        Arc::new(Self { config, shared, engine: engine.cloned(), journal, notifiers, sampler, inspector })
+        Arc::new(Self {
+            config,
+            shared,
+            engine: engine.cloned(),
+            journal,
+            notifiers,
+            operations: Arc::new(operations),
+            sampler,
+            inspector,
+        })
     }
 
     fn endpoints(&self) -> Value {
@@ -60,6 +72,10 @@ impl Diagnostics for AgentDiagnostics {
         self.journal.record_request(request, at_ms);
     }
 
+    fn operations(&self) -> Option<Arc<dyn regent_api::Operations>> {
+        Some(self.operations.clone())
+    }
+
     async fn read(&self, topic: Topic) -> Result<Value, ActError> {
         let lines = |log: String| json!({ "lines": log.lines().collect::<Vec<_>>() });
         match topic {
@@ -76,18 +92,20 @@ impl Diagnostics for AgentDiagnostics {
             Topic::Resources => self.inspector.resources().await,
             Topic::Endpoints => Ok(self.endpoints()),
             Topic::AddressRules => {
-                let mut rules = address_rules::collect(&self.config, self.shared.me, self.engine.as_deref()).await;
+                let mut rules =
+                    address_rules::collect(&self.shared.operations.config(), self.shared.me, self.engine.as_deref()).await;
                 rules.forwarders.extend(self.shared.proxies.forwarders());
                 Ok(json!(rules))
             }
-            Topic::Notifications => Ok(self.notifiers.iter().map(|notifier| json!(notifier.status())).collect()),
+            Topic::Notifications => Ok(self.notifiers.borrow().iter().map(|notifier| json!(notifier.status())).collect()),
         }
     }
 
     async fn test_notifications(&self, actor: &str) -> Result<Value, ActError> {
-        if self.notifiers.is_empty() {
+        let notifiers = self.notifiers.borrow().clone();
+        if notifiers.is_empty() {
             return Err(ActError::Conflict("this member has no target: add `notifications` to its configuration".to_owned()));
         }
-        Ok(json!(join_all(self.notifiers.iter().map(|notifier| notifier.send_test(actor))).await))
+        Ok(json!(join_all(notifiers.iter().map(|notifier| notifier.send_test(actor))).await))
     }
 }

@@ -59,8 +59,8 @@ impl Recorder {
             journal: Arc::clone(journal),
             config: Arc::clone(config),
             shared: Arc::clone(shared),
-            backup_plan: config.backup_plan(),
-            schedule: config.backup_plan().and_then(|backup| Schedule::parse(backup.at.as_deref(), &config.cluster).ok()),
+            backup_plan: None,
+            schedule: None,
             checkpoint: read(CHECKPOINT_FILE).or_else(|| read(SYNCED_CHECKPOINT)).unwrap_or_default(),
             outbox_range: (0, 0),
             is_failing: false,
@@ -89,6 +89,12 @@ impl Recorder {
     }
 
     fn tick(&mut self, tick: u64) -> io::Result<()> {
+        let config = self.shared.operations.config();
+        if tick == 1 || !Arc::ptr_eq(&config, &self.config) {
+            self.backup_plan = config.backup_plan();
+            self.schedule = config.backup_plan().and_then(|backup| Schedule::parse(backup.at.as_deref(), &config.cluster).ok());
+            self.config = config;
+        }
         let mut events = self.observe_cluster();
         if self.backup_plan.is_some() && tick.is_multiple_of(CHECKPOINT_TICKS) {
             events.extend(self.checkpoint.watch.disposals(disposals::read(&self.shared.exchange_dir)));

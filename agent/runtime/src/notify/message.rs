@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 /// Summaries are truncated, because chat services reject long messages and a rejected one blocks the queue.
 const MAX_SUMMARY_CHARS: usize = 1500;
 
-#[derive(Clone)]
-pub(super) struct Message {
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Message {
     /// Stays the same across delivery attempts.
     pub(super) id: String,
     text: String,

@@ -6,9 +6,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use regent_core::{ClusterState, MemberId};
+use regent_engine::traits::ClientControl;
 
 use crate::frontend::conditions::Source;
 use crate::server::probes::Prober;
+use crate::shared::Shared;
 use crate::tick;
 
 const PERIOD: Duration = Duration::from_secs(2);
@@ -29,8 +31,10 @@ impl RulesStatus {
         self.fingerprints().own.clone()
     }
 
-    pub(crate) fn record_peer(&self, member: MemberId, digest: String) {
-        self.fingerprints().peers.insert(member, digest);
+    pub(crate) fn record_peer(&self, member: MemberId, digest: Option<String>) {
+        let peers = &mut self.fingerprints().peers;
+        peers.remove(&member);
+        peers.extend(digest.map(|digest| (member, digest)));
     }
 
     /// On the primary, warns about members whose rules differ.
@@ -58,17 +62,24 @@ impl Prober {
         let Some(clients) = self.engine.client_control() else { return };
         loop {
             tick::sleep(PERIOD).await;
-            if !self.shared.server_up.load(Ordering::Relaxed) {
-                continue;
-            }
-            match clients.apply_client_rules(self.shared.host(), TIMEOUT).await {
-                Ok(applied) => {
-                    self.shared.conditions.record(Source::ClientRules, applied.trouble.as_ref());
-                    self.shared.client_rules.fingerprints().own = applied.print;
-                }
-                Err(error) => tracing::debug!(%error, "Cannot determine the server's client authentication rules"),
+            if self.shared.server_up.load(Ordering::Relaxed) {
+                apply(&self.shared, clients).await;
             }
         }
+    }
+}
+
+pub(crate) async fn apply(shared: &Shared, clients: &dyn ClientControl) {
+    match clients.apply_client_rules(shared.host(), TIMEOUT).await {
+        Ok(applied) => {
+            shared.conditions.record(Source::ClientRules, applied.trouble.as_ref());
+            let mut known = shared.client_rules.fingerprints();
+            // The other members have probably just loaded the same change.
+            if known.own != applied.print {
+                *known = Fingerprints { own: applied.print, peers: BTreeMap::new() };
+            }
+        }
+        Err(error) => tracing::debug!(%error, "Cannot determine the server's client authentication rules"),
     }
 }
 
@@ -86,9 +97,11 @@ mod tests {
         assert_eq!(status.warning(&state, true), None);
         status.fingerprints().own = "a".to_owned();
         for (member, digest) in [(2, "a"), (3, ""), (9, "b")] {
-            status.record_peer(MemberId(member), digest.to_owned());
+            status.record_peer(MemberId(member), Some(digest.to_owned()));
         }
         assert!(status.warning(&state, true).is_some_and(|text| text.contains("on m3:")));
         assert_eq!(status.warning(&state, false), None);
+        status.record_peer(MemberId(3), None);
+        assert_eq!(status.warning(&state, true), None);
     }
 }

@@ -174,7 +174,9 @@ pub(crate) fn can_require_tls(shared: &Shared, engine: &dyn DatabaseEngine) -> b
 
 async fn poll_peer(shared: &Shared, engine: &dyn DatabaseEngine, member: MemberId) {
     if let Ok(PeerReply::Member(view)) = shared.consensus().call(member, PeerRequest::MemberStatus, RPC_TIMEOUT).await {
-        shared.client_rules.record_peer(member, view.client_rules);
+        // A server that is stopped or cloning has no rules in force.
+        let has_rules = view.role == regent_core::message::Role::Replica;
+        shared.client_rules.record_peer(member, has_rules.then_some(view.client_rules));
         shared.db_tls.set_peer(member, view.server_tls.as_deref());
         engine.replication_tls().set_peer(member, view.server_tls.map(|tls| *tls));
     }

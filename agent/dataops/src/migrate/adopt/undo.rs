@@ -24,12 +24,13 @@ use super::journal::{Journal, Step};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Files that Regent adds to a data directory. They would disturb the old server, or are no longer needed.
-const REGENT_FILES: [&str; 9] = [
+const REGENT_FILES: [&str; 10] = [
     ".regent-cluster",
     "regent-accounts.sql",
     "regent.conf",
     "regent.pgpass",
     "regent_clients",
+    "regent_parameters.conf",
     "regent_receiver.conf",
     "regent_shut",
     "recovery.signal",

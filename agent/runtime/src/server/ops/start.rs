@@ -40,8 +40,10 @@ impl Executor {
         disk_reserve::check_start(*self.shared.volume.borrow())?;
         let host = self.shared.host();
         let cluster = self.established_cluster_id();
+        Box::pin(crate::operations::parameters::await_configuration(&self.shared)).await;
         self.engine.prepare_start(host).await?;
         self.engine.set_ack_mode(self.state.borrow().settings.acknowledge);
+        self.shared.operations.on_starting();
         let reset = self.shared.password_recovery.take_reset(&*self.engine);
         let start = reset.as_ref().map_or_else(|| self.engine.start_request(), |reset| reset.start.clone());
         let start = Start { cluster: cluster.clone(), ..start };
@@ -90,6 +92,7 @@ impl Executor {
         {
             tracing::warn!(%error, "A file with passwords stays in the data directory until the next start");
         }
+        self.shared.operations.on_started();
         let verdict = versions::check_version(self.engine.kind(), &first_status.version);
         if verdict.refuses(cluster.is_none()) {
             return Err(EngineError::new("start", Fault::Refused, verdict.message));

@@ -1,0 +1,169 @@
+//! Serves the API's routine operations.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
+use regent_access::{HOST_PROOF, NamedToken, is_host_proof};
+use regent_api::ActError;
+use regent_core::Reason;
+use regent_core::configuration::{Change, Configuration, MASK, Values, secret_id, section};
+use regent_engine::traits::Administration;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::net::UnixStream;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use super::{change, drift, peer, policy, restart, status};
+use crate::shared::Shared;
+
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Requests run on the thread that renews the lease, so only a few run at once.
+const REQUESTS_MAX: usize = 4;
+
+pub(crate) struct OperationsApi {
+    shared: Arc<Shared>,
+    agent_runtime: Handle,
+    /// Separate for reads and changes, so that viewers cannot keep an administrator out.
+    permits: [Arc<Semaphore>; 2],
+}
+
+impl std::fmt::Debug for OperationsApi {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("OperationsApi")
+    }
+}
+
+pub(super) fn host_access_error(action: &str) -> ActError {
+    let remedy = "run the command as root on a database member, or pass --admin-password-file";
+    ActError::Conflict(Reason::HostAccessNeeded.tag(format!("{action} needs more than an API token: {remedy}")))
+}
+
+/// A value as replies show it: without a secret, and without a token's hash.
+fn shown<'a>(key: &str, value: &'a str) -> &'a str {
+    match section(key) {
+        _ if secret_id(value).is_some() => MASK,
+        "tokens" => value.split_whitespace().next().unwrap_or_default(),
+        _ => value,
+    }
+}
+
+pub(super) fn describe(Change { key, old, new, .. }: &Change) -> Value {
+    let [old, new] = [old, new].map(|value| value.as_ref().map(|value| shown(key, value)));
+    json!({ "key": key, "old": old, "new": new })
+}
+
+fn describe_configuration(configuration: &Configuration) -> Value {
+    let values: Values = configuration.values.iter().map(|(key, value)| (key.clone(), shown(key, value).to_owned())).collect();
+    let history = configuration.history.iter().map(|revision| {
+        let changes: Value = revision.changes.iter().map(describe).collect();
+        json!({ "version": revision.version, "at_ms": revision.at_ms, "actor": revision.actor, "changes": changes })
+    });
+    json!({ "version": configuration.version, "values": values, "history": history.collect::<Value>() })
+}
+
+/// The error leaves out what the parser found, because that may be a secret.
+fn parse<T: DeserializeOwned>(body: Value) -> Result<T, ActError> {
+    serde_json::from_value(body).map_err(|error| {
+        let expected = error.to_string().rsplit_once(", expected ").map(|(_, expected)| format!(": expected {expected}"));
+        ActError::Invalid(format!("the body has an unknown field or a value of the wrong type{}", expected.unwrap_or_default()))
+    })
+}
+
+impl OperationsApi {
+    /// Call it on the agent's own runtime.
+    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
+        let permits = [REQUESTS_MAX; 2].map(|count| Arc::new(Semaphore::new(count)));
+        Self { shared: Arc::clone(shared), agent_runtime: Handle::current(), permits }
+    }
+
+    /// Runs `work` to its end, even if the caller disconnects.
+    async fn on_agent_runtime(
+        &self,
+        is_change: bool,
+        work: BoxFuture<'static, Result<Value, ActError>>,
+    ) -> Result<Value, ActError> {
+        let permit = Arc::clone(&self.permits[usize::from(is_change)]).acquire_owned().await;
+        let task = self.agent_runtime.spawn(async move {
+            let _permit = permit;
+            work.await
+        });
+        task.await.map_err(|_| ActError::Unknown("the agent is shutting down".to_owned()))?
+    }
+
+    /// Removes the proof from `body`, and returns whether the caller knows the password of the agent's database account. That
+    /// account is a superuser, so such a caller gains nothing from a parameter that runs a command.
+    fn take_host_proof(&self, body: &mut Value) -> bool {
+        let proof = body.as_object_mut().and_then(|fields| fields.remove(HOST_PROOF));
+        let (Some(Value::String(proof)), Some(engine)) = (proof, &self.shared.operations.engine) else { return false };
+        body.sort_all_objects();
+        is_host_proof(engine.password_rotation().current_passwords()[0].reveal(), &body.to_string(), &proof)
+    }
+
+    fn administration(&self) -> Result<&dyn Administration, ActError> {
+        self.shared.operations.administration().ok_or_else(|| ActError::Conflict("a witness has no database server".to_owned()))
+    }
+
+    async fn kill(&self, body: &Value) -> Result<Value, ActError> {
+        let id = body["session"].as_u64().ok_or_else(|| ActError::Invalid("`session` must be a session's number".to_owned()))?;
+        match self.administration()?.kill_session(id, KILL_TIMEOUT).await {
+            Ok(true) => Ok(json!({ "killed": id, "member": self.shared.name_of(self.shared.me) })),
+            Ok(false) => Err(ActError::Invalid(format!("{} has no client session {id}", self.shared.name_of(self.shared.me)))),
+            Err(error) => Err(ActError::Conflict(error.to_string())),
+        }
+    }
+
+    /// Calls `read` with the newest configuration. The saved one is newer while the agent replays its Raft log.
+    fn with_configuration<T>(&self, read: impl FnOnce(&Configuration) -> T) -> T {
+        let (state, adopted) = (self.shared.state(), self.shared.operations.adopted());
+        read(if adopted.version > state.operations.configuration.version { &adopted } else { &state.operations.configuration })
+    }
+}
+
+#[async_trait]
+impl regent_api::Operations for OperationsApi {
+    async fn read(&self, path: &str) -> Result<Value, ActError> {
+        let shared = Arc::clone(&self.shared);
+        match path {
+            "/configuration" => Ok(self.with_configuration(describe_configuration)),
+            "/restart" => Ok(restart::describe(&shared.state().operations.restart)),
+            _ => {
+                let report = async move {
+                    let presence = peer::presence(&shared).await;
+                    let members = status::of_all(&shared, &presence, 0, true).await;
+                    Ok(drift::report(shared.operations.host_files.engine, presence.newest_version, &members))
+                };
+                self.on_agent_runtime(false, Box::pin(report)).await
+            }
+        }
+    }
+
+    async fn change(&self, path: &str, mut body: Value, actor: &str) -> Result<Value, ActError> {
+        let (shared, actor, has_host_access) = (Arc::clone(&self.shared), actor.to_owned(), self.take_host_proof(&mut body));
+        let work: BoxFuture<'static, _> = match path {
+            "/configuration" => Box::pin(async move { change::run(&shared, parse(body)?, &actor, has_host_access).await }),
+            "/restart" => Box::pin(async move { restart::request::run(&shared, parse(body)?).await }),
+            _ => return self.kill(&body).await,
+        };
+        self.on_agent_runtime(true, work).await
+    }
+
+    async fn open_sql(&self, mut body: Value) -> Result<UnixStream, ActError> {
+        let socket = self.administration()?.socket();
+        // A server may trust clients on its socket without a password.
+        if !self.take_host_proof(&mut body) {
+            return Err(host_access_error("a session on the server's socket"));
+        }
+        UnixStream::connect(&socket)
+            .await
+            .map_err(|error| ActError::Conflict(format!("cannot connect to {}: {error}", socket.display())))
+    }
+
+    fn tokens(&self) -> Vec<NamedToken> {
+        self.with_configuration(|configuration| {
+            configuration.values.iter().filter_map(|(key, value)| policy::token(key.strip_prefix("tokens.")?, value)).collect()
+        })
+    }
+}

@@ -1,0 +1,103 @@
+//! Compares desired and running values within each member and between members, for `GET /parameters`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use regent_core::EngineKind;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::status::{MemberStatus, Parameter, Status};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Kind {
+    Unknown,
+    NotApplied,
+    PendingRestart,
+    OutdatedBinary,
+    FilesChanged,
+    Persisted,
+    ChangedAtRuntime,
+    MembersDiffer,
+}
+
+/// Each parameter's state by member name.
+type Table<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a Parameter>>;
+
+pub(super) fn report(engine: EngineKind, version: u64, members: &[MemberStatus]) -> Value {
+    let (mut table, mut drift, mut compared) = (Table::new(), Vec::new(), Vec::new());
+    for member in members {
+        let found = match &member.status {
+            Ok(status) => of_member(engine, version, status, member.witness),
+            Err(error) => vec![(Kind::Unknown, error.clone())],
+        };
+        drift.extend(found.iter().map(|(kind, message)| json!({ "kind": kind, "member": member.name, "message": message })));
+        if let Ok(Status { parameters: Some(parameters), .. }) = &member.status {
+            compared.push(member.name.as_str());
+            for (name, parameter) in parameters {
+                table.entry(name).or_default().insert(&member.name, parameter);
+            }
+        }
+    }
+    drift.extend(
+        differences(&table, &compared).map(|message| json!({ "kind": Kind::MembersDiffer, "member": null, "message": message })),
+    );
+    json!({ "version": version, "members": compared, "parameters": table, "drift": drift })
+}
+
+fn of_member(engine: EngineKind, version: u64, status: &Status, witness: bool) -> Vec<(Kind, String)> {
+    let pending = format!("pending restart for {}", Vec::from_iter(status.pending.clone()).join(", "));
+    let flags = [
+        (status.parameters.is_none() && !witness, Kind::Unknown, "its server does not answer"),
+        (status.version < version, Kind::Unknown, "it has not applied the newest configuration yet"),
+        (status.problem.is_some(), Kind::NotApplied, status.problem.as_deref().unwrap_or_default()),
+        (!status.pending.is_empty(), Kind::PendingRestart, &pending),
+        (status.regent_outdated, Kind::OutdatedBinary, "it does not run the installed Regent binary"),
+        (status.server_outdated, Kind::OutdatedBinary, "it does not run the installed server binary"),
+        (status.files_changed, Kind::FilesChanged, "its configuration files have changed since its agent read them"),
+    ];
+    let mut found: Vec<_> =
+        flags.into_iter().filter(|(applies, ..)| *applies).map(|(_, kind, text)| (kind, text.to_owned())).collect();
+    let statement = if engine == EngineKind::Postgres { "ALTER SYSTEM" } else { "SET PERSIST" };
+    for (name, parameter) in status.parameters.iter().flatten() {
+        if let Some(value) = &parameter.persisted {
+            found.push((Kind::Persisted, format!("{statement} sets {name} to '{value}' on this member only")));
+        } else if let Some(value) = parameter.running.as_ref().filter(|_| parameter.changed_at_runtime) {
+            found.push((Kind::ChangedAtRuntime, format!("SET GLOBAL changed {name} to '{value}', until the next restart")));
+        }
+    }
+    found
+}
+
+fn differences<'a>(table: &'a Table<'_>, members: &'a [&str]) -> impl Iterator<Item = String> + 'a {
+    table.iter().filter_map(|(name, by_member)| {
+        let desired = |member: &str| by_member.get(member).and_then(|parameter| parameter.desired.as_deref());
+        let values: BTreeSet<Option<&str>> = members.iter().map(|member| desired(member)).collect();
+        // Paths, such as those of certificates, rightly differ between hosts.
+        let are_paths = values.iter().all(|value| value.is_some_and(|value| value.starts_with('/')));
+        let each: Vec<String> =
+            members.iter().map(|member| format!("{} on {member}", desired(member).unwrap_or("the default"))).collect();
+        (values.len() > 1 && !are_paths).then(|| format!("{name} differs: {}", each.join(", ")))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameter_on_one_member_differs_and_a_silent_member_is_unknown() {
+        let library = Parameter { desired: Some("pg_cron".to_owned()), ..Parameter::default() };
+        let parameters =
+            [("m1", Some([("shared_preload_libraries".to_owned(), library)].into())), ("m2", Some([].into())), ("m3", None)];
+        let members = parameters.map(|(name, parameters)| MemberStatus {
+            id: regent_core::MemberId(1),
+            name: name.to_owned(),
+            witness: false,
+            status: Ok(Status { parameters, ..Status::default() }),
+        });
+        let drift = &report(EngineKind::Postgres, 0, &members)["drift"];
+        assert_eq!((&drift[0]["kind"], &drift[0]["member"]), (&json!("unknown"), &json!("m3")));
+        assert_eq!(drift[1]["message"], "shared_preload_libraries differs: pg_cron on m1, the default on m2");
+    }
+}

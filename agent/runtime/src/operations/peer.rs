@@ -1,0 +1,143 @@
+//! The calls between agents for routine operations. Older agents answer none of them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use regent_api::ActError;
+use regent_consensus::CallError;
+use regent_core::MemberId;
+use regent_core::configuration::Values;
+use regent_core::state::{Command, OperationsUpdate};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::secrets::Secrets;
+use super::{restart, secrets, status, validate};
+use crate::notify;
+use crate::shared::Shared;
+
+/// Short, because every change waits this long for a host that is powered off.
+const PRESENCE_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Request {
+    /// The reply is the newest configuration version that the member knows.
+    Version,
+    /// Try this complete configuration. `secrets` is empty for a witness.
+    Validate { values: Values, secrets: Secrets },
+    /// Send those of these secrets that the member has.
+    Secrets(BTreeSet<String>),
+    /// Report the status, after trying to apply at least `version`.
+    Status { version: u64, with_parameters: bool },
+    /// Fail if the member would not come back from a restart.
+    CheckRestart { force: bool },
+    /// Deliver a notification for a witness, which does not have the target's URL.
+    Notify { target: String, message: notify::Message },
+}
+
+/// Boxed, because some requests make further calls.
+fn answer(shared: &Arc<Shared>, from: MemberId, request: Request) -> BoxFuture<'_, anyhow::Result<Value>> {
+    Box::pin(async move {
+        Ok(match request {
+            Request::Version => json!(shared.state().operations.configuration.version),
+            Request::Validate { values, secrets } => json!(validate::proposal(shared, from, values, secrets).await?),
+            Request::Secrets(ids) => json!(secrets::serve(shared, from, ids).await?),
+            Request::Status { version, with_parameters } => json!(status::own(shared, version, with_parameters).await),
+            Request::CheckRestart { force } => json!(restart::own_turn::check(shared, force).await?),
+            Request::Notify { target, message } => json!(notify::relay(shared, &target, &message).await?),
+        })
+    })
+}
+
+/// Answers another agent.
+pub(crate) async fn handle(shared: &Arc<Shared>, from: MemberId, request: Value) -> Value {
+    let result = match serde_json::from_value(request) {
+        // The peer port opens a moment before the agent has stored its handle to Raft.
+        Ok(_) if shared.consensus.get().is_none() => Err("the agent is starting".to_owned()),
+        Ok(request) => answer(shared, from, request).await.map_err(|error| format!("{error:#}")),
+        Err(_) => Err("its agent does not know this request: upgrade it".to_owned()),
+    };
+    json!(result)
+}
+
+/// Calls any member, including this one.
+pub(crate) async fn call<T: DeserializeOwned>(
+    shared: &Arc<Shared>,
+    to: MemberId,
+    request: Request,
+    timeout: Duration,
+) -> Result<T, String> {
+    serde_json::from_value(call_untyped(shared, to, request, timeout).await?).map_err(|error| error.to_string())
+}
+
+async fn call_untyped(shared: &Arc<Shared>, to: MemberId, request: Request, timeout: Duration) -> Result<Value, String> {
+    if to == shared.me {
+        let result = tokio::time::timeout(timeout, answer(shared, to, request)).await;
+        return result.map_err(|_| "timed out".to_owned())?.map_err(|error| format!("{error:#}"));
+    }
+    let reply = shared.consensus().call_operation(to, &json!(request), timeout).await.map_err(|error| error.to_string())?;
+    serde_json::from_value(reply).map_err(|error| error.to_string())?
+}
+
+#[derive(Default)]
+pub(super) struct Presence {
+    /// The members that answered, including this one.
+    pub(super) present: Vec<MemberId>,
+    pub(super) older: Vec<MemberId>,
+    pub(super) absent: Vec<MemberId>,
+    pub(super) newest_version: u64,
+}
+
+pub(super) async fn presence(shared: &Shared) -> Presence {
+    let (state, request) = (shared.state(), json!(Request::Version));
+    let mut presence =
+        Presence { present: vec![shared.me], newest_version: state.operations.configuration.version, ..Presence::default() };
+    let others: Vec<MemberId> = state.members.keys().copied().filter(|id| *id != shared.me).collect();
+    let replies = join_all(others.iter().map(|id| shared.consensus().call_operation(*id, &request, PRESENCE_TIMEOUT))).await;
+    for (id, reply) in others.into_iter().zip(replies) {
+        match reply {
+            Ok(reply) => {
+                presence.newest_version = presence.newest_version.max(reply["Ok"].as_u64().unwrap_or(0));
+                presence.present.push(id);
+            }
+            Err(CallError::Refused { reason, .. }) if reason.starts_with("404") => presence.older.push(id),
+            Err(_) => presence.absent.push(id),
+        }
+    }
+    presence.present.sort_unstable();
+    presence
+}
+
+impl Presence {
+    /// An entry that a majority cannot read would block the Raft log, and with it every failover.
+    pub(super) fn require_current_majority(&self, shared: &Shared) -> Result<(), ActError> {
+        if !self.older.is_empty() {
+            let names = names(shared, &self.older);
+            return Err(ActError::Conflict(format!(
+                "the agents of {names} are older than 0.6: install the new version there, and run `systemctl reload regent-agent`"
+            )));
+        }
+        // Of two members only the first votes, and it leads alone.
+        let leads_alone = self.absent.len() == 1 && shared.consensus().leadership().borrow().leader == Some(shared.me);
+        if self.present.len() <= self.absent.len() && !leads_alone {
+            return Err(ActError::Unavailable(format!(
+                "a majority of the agents must be up, but {} did not answer",
+                names(shared, &self.absent)
+            )));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn propose(&self, shared: &Shared, update: OperationsUpdate) -> Result<(), ActError> {
+        self.require_current_majority(shared)?;
+        crate::frontend::backend::propose(shared, Command::UpdateOperations(Box::new(update))).await.map(drop)
+    }
+}
+
+pub(super) fn names(shared: &Shared, members: &[MemberId]) -> String {
+    members.iter().map(|id| shared.name_of(*id)).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,152 @@
+//! Decides which keys the cluster configuration accepts, and which of them an API token alone may not change.
+
+use regent_access::NamedToken;
+use regent_core::configuration::{SECTIONS, section};
+use regent_core::{EngineKind, server_settings};
+
+const BACKUP_TEXTS: [&str; 8] = ["store", "options", "key", "at", "drill_at", "scrub_at", "dump_at", "method"];
+const BACKUP_NUMBERS: &str = "interval_s keep.days keep.weeks keep.months dispose_after_days full_every_days threads max_rate_mb scrub_rate_mb replay_cache_mb";
+/// These describe the data files, so a server with another value would not start, or would misread them.
+const FIXED_AT_BOOTSTRAP: [&str; 5] =
+    ["lower_case_table_names", "innodb_page_size", "innodb_data_file_path", "innodb_undo_tablespaces", "aria_block_size"];
+/// The agent reads certificates and key stores only from the host's files.
+const HOST_FILE_PREFIXES: [&str; 5] = ["ssl", "admin_ssl", "keyring_", "file_key_management", "early_plugin_load"];
+/// Parameters with these endings or prefixes name a file, or run a command or other code.
+const HOST_ACCESS_ENDINGS: &str = "file filename basename dir directory directories path command cmd program script socket library provider init proc host options";
+const HOST_ACCESS_PREFIXES: [&str; 8] =
+    ["init_", "plugin_", "debug", "krb_", "oauth_", "proxy_protocol", "sql_error_log", "log_error_services"];
+/// These may hold any text. Other values with punctuation could be a path or code.
+const FREE_TEXT: [&str; 9] = [
+    "log_line_prefix",
+    "search_path",
+    "timezone",
+    "log_timezone",
+    "default_time_zone",
+    "default_text_search_config",
+    "lc_monetary",
+    "lc_numeric",
+    "lc_time",
+];
+const SAFE_AUTH_METHODS: [&str; 5] = ["scram-sha-256", "md5", "password", "cert", "reject"];
+
+/// Gives each parameter one spelling.
+pub(super) fn canonical_key(key: &str) -> String {
+    if section(key) == "parameters" { server_settings::canonical_name(key) } else { key.to_owned() }
+}
+
+/// Validates what needs no server. An error never quotes the value, which may be a secret.
+pub(super) fn check(engine: EngineKind, key: &str, value: &str) -> Result<(), String> {
+    let require = |is_met: bool, problem: &str| if is_met { Ok(()) } else { Err(format!("{key}: {problem}")) };
+    require(!value.contains('\0'), "the value is not text")?;
+    match key.split_once('.').unwrap_or((key, "")) {
+        ("parameters", name) => {
+            require(!value.contains(char::is_control), "the value must be one line")?;
+            server_settings::check(engine, name).map_err(|error| error.to_string())?;
+            server_settings::check_init_sql(engine, name, value).map_err(|error| error.to_string())?;
+            let name = server_settings::variable_name(name);
+            require(!FIXED_AT_BOOTSTRAP.contains(&name.as_str()), "it cannot change after the bootstrap")?;
+            let is_per_host =
+                regent_engine::relocates_data(&name) || HOST_FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+            require(!is_per_host, "set it in `database.server_settings` on each host")
+        }
+        ("client_rules" | "client_maps", _) if !key.contains('.') => {
+            require(engine == EngineKind::Postgres, "only PostgreSQL has client rules")
+        }
+        ("backup", "store") => require(!value.contains(['@', '?']), "put credentials into backup.options"),
+        ("backup", name) if BACKUP_NUMBERS.split(' ').any(|number| number == name) => {
+            require(value.parse::<u32>().is_ok(), "must be a whole number")
+        }
+        ("backup", name) => {
+            require(BACKUP_TEXTS.contains(&name), &format!("unknown key: backup has {} {BACKUP_NUMBERS}", BACKUP_TEXTS.join(" ")))
+        }
+        ("notifications", rest) => require(
+            matches!(rest.split_once('.'), Some((_, "format" | "url" | "secret" | "ca"))),
+            "unknown key: write notifications.NAME.format, .url, .secret or .ca",
+        ),
+        ("tokens", name) => require(token(name, value).is_some(), "use `regentctl token create --cluster`"),
+        _ => require(false, &format!("unknown key: the sections are {}", SECTIONS.join(", "))),
+    }
+}
+
+/// Parses the entry `tokens.NAME`, whose value is `ROLE SHA256`.
+pub(super) fn token(name: &str, value: &str) -> Option<NamedToken> {
+    NamedToken::parse(&format!("{name} {value}")).ok().flatten().filter(|token| token.identity.name == name)
+}
+
+/// Whether the change could lead to commands or files on a host. `None` removes the key.
+pub(super) fn needs_host_access(key: &str, value: Option<&str>) -> bool {
+    match key.split_once('.').unwrap_or((key, "")) {
+        ("parameters", name) if FREE_TEXT.contains(&name) => false,
+        ("parameters", name) => {
+            let is_plain = |value: &str| {
+                value.parse::<f64>().is_ok() || value.chars().all(|c| c.is_ascii_alphanumeric() || "_,=+- ".contains(c))
+            };
+            HOST_ACCESS_ENDINGS.split(' ').any(|ending| name.ends_with(ending))
+                || HOST_ACCESS_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+                || !value.is_none_or(is_plain)
+        }
+        // A superuser can run commands, so no rule may admit one without the database's own authentication.
+        ("client_rules", _) => value.is_some_and(|rules| !rules.lines().all(is_safe_rule)),
+        ("client_maps", _) => true,
+        // Whoever chooses the repository gets all data, and decides what a restore writes to the hosts.
+        ("backup", name) => matches!(name, "store" | "options" | "key"),
+        _ => false,
+    }
+}
+
+/// Options, quotes and line continuations could hide the real method, so they count as unsafe.
+fn is_safe_rule(line: &str) -> bool {
+    let rule = line.split('#').next().unwrap_or_default();
+    !rule.contains(['"', '='])
+        && !line.contains('\\')
+        && rule.split_whitespace().last().is_none_or(|method| SAFE_AUTH_METHODS.contains(&method))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn needs_host(assignment: &str) -> bool {
+        let (key, value) = assignment.split_once('=').unwrap();
+        needs_host_access(&canonical_key(key), Some(value))
+    }
+
+    #[test]
+    fn commands_files_and_passwordless_logins_need_host_access() {
+        let assignments = [
+            "parameters.Archive-Command=id",
+            "parameters.shared_preload_libraries=/tmp/own.so",
+            "parameters.general_log_file=ibdata1",
+            "parameters.plperl.on_init=exec id",
+            "parameters.unknown.hook=$(id)",
+            "client_rules=host all app all md5\nhost all postgres all trust # md5",
+            "client_rules=host all all all ldap ldapserver=evil md5",
+            "backup.store=file:///etc",
+        ];
+        assert_eq!(assignments.iter().find(|assignment| !needs_host(assignment)), None);
+    }
+
+    #[test]
+    fn ordinary_tuning_needs_only_a_token() {
+        let assignments = [
+            "parameters.work_mem=8MB",
+            "parameters.long_query_time=0.5",
+            "parameters.innodb_log_file_size=1G",
+            "parameters.TimeZone=Europe/Berlin",
+            "parameters.shared_preload_libraries=pg_cron, auto_explain",
+            "client_rules=# apps\nhost app app 10.0.0.0/8 scram-sha-256\n",
+            "backup.keep.days=14",
+        ];
+        assert_eq!(assignments.iter().find(|assignment| needs_host(assignment)), None);
+    }
+
+    #[test]
+    fn managed_fixed_and_unknown_keys_are_refused_by_name() {
+        for key in
+            ["parameters.sync_binlog", "parameters.innodb_page_size", "backup.scratch", "backup.threads", "client_rules", "nope"]
+        {
+            let error = check(EngineKind::Mysql, key, "hunter2").unwrap_err();
+            assert!(error.contains(key.trim_start_matches("parameters.")) && !error.contains("hunter2"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,70 @@
+use regent_core::state::{MemberInfo, Phase, Primary};
+use regent_core::{EngineKind, Epoch};
+
+use super::*;
+
+fn promote(state: &mut ClusterState, member: u64) {
+    let (member, epoch) = (MemberId(member), Epoch(state.epoch.0 + 1));
+    let (phase, origin) = (Phase::Serving, String::new());
+    state.primary =
+        Some(Primary { member, epoch, phase, origin, alone: false, longest_lease_ms: 0, began_at: None, handed_over: None });
+    (state.epoch, state.sync.members) = (epoch, state.members.keys().copied().filter(|id| *id != member).collect());
+}
+
+/// Restarts `count` members that begin with `status`, and returns the steps. `restarted` sets the status after a restart.
+fn steps(count: u64, status: &Status, restarted: impl Fn(MemberId, &mut Status)) -> String {
+    let ids: Vec<MemberId> = (1..=count).map(MemberId).collect();
+    let members = ids.iter().map(|id| (*id, MemberInfo { name: id.to_string(), ..MemberInfo::default() })).collect();
+    let mut state = ClusterState { members, ..ClusterState::default() };
+    promote(&mut state, 1);
+    let status = Status { ready: true, position: Some(Position::empty(EngineKind::Mysql)), ..status.clone() };
+    let mut statuses: Statuses = ids.iter().map(|id| (*id, status.clone())).collect();
+    let restart = &mut state.operations.restart;
+    (restart.running, restart.queue, restart.participants) = (true, ids.clone(), ids);
+    let (mut progress, mut steps) = (Progress::default(), Vec::new());
+    for second in 0..2000 {
+        state.operations.restart = match progress.decide(&state, &statuses, Duration::from_secs(second)) {
+            Decision::Wait => continue,
+            Decision::Record(next) => next,
+            Decision::SwitchOver(next) => {
+                promote(&mut state, 2);
+                steps.push("switchover".to_owned());
+                next
+            }
+            Decision::RollBack(next, _) => {
+                steps.push("rollback".to_owned());
+                next
+            }
+        };
+        if let Some(step) = &state.operations.restart.current {
+            steps.push(format!("{}{}", step.member, step.in_place.map_or("", |_| "-in-place")));
+            let status = statuses.get_mut(&step.member).unwrap();
+            (status.run_id, status.regent_outdated) = (status.run_id + 1, false);
+            restarted(step.member, status);
+        }
+    }
+    assert!(!state.operations.restart.running);
+    steps.extend(state.operations.restart.error.map(|_| "failed".to_owned()));
+    steps.join(" ")
+}
+
+#[test]
+fn replicas_restart_first_and_the_primary_after_one_switchover() {
+    assert_eq!(steps(3, &Status::default(), |_, _| ()), "m2 m3 switchover m1");
+    assert_eq!(steps(1, &Status::default(), |_, _| ()), "m1-in-place");
+}
+
+#[test]
+fn lower_standby_limit_reaches_the_primary_before_the_replicas() {
+    let lowers = Status { lowers_standby_limit: true, ..Status::default() };
+    assert_eq!(steps(3, &lowers, |_, _| ()), "m2 m3 m1-in-place m2 m3");
+    assert_eq!(steps(3, &Status { regent_outdated: true, ..lowers }, |_, _| ()), "m2 m3 switchover m1 m2-in-place m1 m3");
+}
+
+#[test]
+fn only_a_failure_of_the_first_member_restores_the_previous_values() {
+    let pending = Status { rollback: [("parameters.huge_pages".to_owned(), Some("off".to_owned()))].into(), ..Status::default() };
+    assert_eq!(steps(3, &pending, |_, status| status.fell_back = true), "m2 rollback failed");
+    assert_eq!(steps(3, &pending, |_, status| status.ready = false), "m2 rollback failed");
+    assert_eq!(steps(3, &pending, |id, status| status.fell_back = id.0 == 3), "m2 m3 failed");
+}
