@@ -8,9 +8,8 @@ systemd-sysusers regent.conf
 systemctl daemon-reload || true
 
 if systemctl is-active --quiet regent-agent.service; then
-  echo 'Regent keeps running its previous version. To finish an upgrade, run this on each member, the primary last:'
-  echo '  systemctl reload regent-agent && systemctl try-restart regent-archive'
-  echo "Before the next member, check that 'regentctl list' shows all replicas in sync."
+  echo "Regent keeps running its previous version. When all members have this package, run 'regentctl restart' on one of them."
+  echo "Agents older than 0.6 first need 'systemctl reload regent-agent', one member at a time."
 elif [ ! -e /etc/regent/regent.yaml ]; then
   echo "To create a cluster, run 'regent init'. To join one, run the 'regent join' line that it printed."
 fi

@@ -63,6 +63,8 @@ stage() {
   install -D -m 644 -t "$1/lib/systemd/system" "$repo"/agent/systemd/*.service
   install -D -m 644 "$repo/agent/systemd/regent.sysusers" "$1/lib/sysusers.d/regent.conf"
   install -D -m 644 -t "$share/licenses/regent" "$repo/LICENSE"
+  # The remedies of `regentctl doctor` cite these pages.
+  (cd "$repo" && find docs -name '*.md' -exec install -D -m 644 {} "$share/doc/regent/{}" \;)
   mkdir -p "$share"/{bash-completion/completions,zsh/site-functions,fish/vendor_completions.d,man/man1}
   for name in regent regentctl; do
     run $name completion bash >"$share/bash-completion/completions/$name"

@@ -37,6 +37,7 @@ install -D -m 644 %{_sourcedir}/needrestart.conf %{buildroot}/etc/needrestart/co
 /usr/share/fish/vendor_completions.d/*
 /usr/share/zsh/site-functions/*
 /usr/share/man/man1/*
+%doc /usr/share/doc/regent
 %license /usr/share/licenses/regent
 
 %changelog

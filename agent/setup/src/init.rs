@@ -63,9 +63,15 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         let config =
             plan.as_ref().map_or_else(|| Ok(Config::load(Path::new(CONFIG))?), |plan| config_text::parse(&plan.config))?;
         let has_ca = plan.as_ref().map_or_else(|| Path::new(CA_DIR).join("ca.key").exists(), |plan| plan.id == FIRST_MEMBER_ID);
-        let message = format!("this host is already in cluster {}: run `regent init` where {CA_DIR} exists", config.cluster);
+        let message = format!(
+            "this host is already in cluster {}: run `regent init` where {CA_DIR} exists, or `regent replace-ca` if it is lost",
+            config.cluster
+        );
         ensure!(has_ca, Reason::AlreadyBootstrapped.tag(message));
         require_unchanged(args, &config)?;
+        if plan.is_none() {
+            crate::replace_ca::require_current()?;
+        }
         if args.options.dry_run {
             println!("{}", plan::preview(plan.as_ref(), args.options.json));
             return Ok(());
@@ -152,6 +158,7 @@ fn bootstrap(args: &Args, plan: &Plan, config: &Config, lock: &fs::File) -> anyh
 /// Waits for the member, starts the join service and prints the `regent join` command.
 async fn enable_joining(args: &Args, config: &Config, changed: bool) -> anyhow::Result<()> {
     let view = cluster::wait_until_ready(config, args.options.timeout).await?;
+    cluster::wait(config, args.options.timeout, crate::replace_ca::distrusting_member).await?;
     let address = SocketAddr::new(config.listen.host, args.join_port);
     let token = join_service::start(address, args.token_ttl).await?;
     let quote = if address.is_ipv6() { "'" } else { "" };

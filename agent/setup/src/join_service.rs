@@ -52,7 +52,8 @@ pub(crate) async fn start(listen: SocketAddr, lifetime: Duration) -> anyhow::Res
         &format!("--unit={UNIT}"),
         "--description=Regent: join service",
         "--collect",
-        "--property=CapabilityBoundingSet=CAP_CHOWN",
+        // A file that the configuration names may be readable only by the agent's user.
+        "--property=CapabilityBoundingSet=CAP_CHOWN CAP_DAC_READ_SEARCH",
         "--property=SupplementaryGroups=regent regent-archive",
         "--property=NoNewPrivileges=yes",
         "--property=ProtectSystem=strict",

@@ -25,6 +25,8 @@ pub mod join;
 pub mod join_service;
 mod plan;
 mod protocol;
+pub mod proxy;
+pub mod replace_ca;
 mod server;
 mod token;
 

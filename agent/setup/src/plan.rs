@@ -61,8 +61,9 @@ impl Plan {
         let mut units = vec!["regent-agent".to_owned()];
         if let (Some(server), Some(database)) = (&machine.server, &base.database) {
             files.extend(systemd_drop_ins(server, &database.data_dir)?);
+            files.extend((server.engine != EngineKind::Postgres).then(|| slow_log_rotation(server, &database.data_dir)));
             units.insert(0, "regent-supervisor".to_owned());
-            units.extend(base.backup.is_some().then(|| "regent-archive".to_owned()));
+            units.push("regent-archive".to_owned());
         }
         Ok(Self { id, config, files, disable: Vec::new(), adopt: None, units, overrides_cache: false })
     }
@@ -120,6 +121,13 @@ fn systemd_drop_ins(server: &Server, data_dir: &Path) -> anyhow::Result<[File; 2
     supervisor += &format!("[Unit]\nRequiresMountsFor={}\n", data_dir.display());
     let file = |unit, text| File::new(format!("/etc/systemd/system/{unit}.service.d/override.conf"), Readers::Everyone, text);
     Ok([file("regent-supervisor", supervisor), file("regent-archive", format!("[Service]\nUser={}\n", server.user()))])
+}
+
+/// MySQL and MariaDB write their slow query log past the supervisor. `copytruncate` needs no login to the server.
+fn slow_log_rotation(server: &Server, data_dir: &Path) -> File {
+    let options = ["daily", "rotate 7", "compress", "copytruncate", "missingok", "notifempty"].join("\n  ");
+    let text = format!("{}/*-slow.log {{\n  su {user} {user}\n  {options}\n}}\n", data_dir.display(), user = server.user());
+    File::new("/etc/logrotate.d/regent", Readers::Everyone, text)
 }
 
 /// The instance that `regent init` adopts.
