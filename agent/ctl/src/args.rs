@@ -77,7 +77,7 @@ pub(crate) enum Command {
     },
     /// List promotions and aborted switchovers with their reasons, oldest first.
     History,
-    /// Check quorum, ports, clocks, disks, versions, certificates and backups, and give a remedy for each problem.
+    /// Check quorum, ports, clocks, disks, versions, parameters, certificates and backups, and give a remedy for each problem.
     #[command(after_help = crate::doctor::HELP)]
     Doctor(crate::doctor::DoctorArgs),
     /// Refresh the member list until you press q or Ctrl-C. Without a terminal, print one line per change.
@@ -142,10 +142,31 @@ pub(crate) enum Command {
   regentctl start
   regentctl start --wait 30m --output json")]
     Start(crate::stop::Options),
-    /// Show or change the cluster settings, which all members share.
+    /// Restart the members one at a time, to apply pending parameters or to finish a package upgrade.
+    ///
+    /// The replicas go first, and the primary follows after one switchover. The agents continue if this command is interrupted. If
+    /// the first server does not start, they restore the previous parameters and stop.
+    #[command(after_help = "Examples:
+  regentctl restart --dry-run
+  regentctl restart --pending --yes")]
+    Restart(crate::restart::Args),
+    /// Compare the desired and the running database parameters on all members.
+    Parameters,
+    /// Open psql, mysql or mariadb on the primary, as the administrator.
+    #[command(after_help = "Examples:
+  regentctl sql
+  regentctl sql --member m2 -c 'SELECT version()'
+  regentctl sql -- app")]
+    Sql(crate::sql::SqlArgs),
+    /// End a query by closing its session. Its open transaction is rolled back.
+    #[command(after_help = "Examples:
+  regentctl kill 4711
+  regentctl kill 4711 --member m2")]
+    Kill(crate::sql::KillArgs),
+    /// Show or change what all members share: database parameters, client rules, backups, notifications and settings.
     Config {
         #[command(subcommand)]
-        command: ConfigCommand,
+        command: crate::config::ConfigCommand,
     },
     /// Reclone a replica, replacing its data with a fresh copy.
     #[command(name = "reclone", visible_alias = "reinit")]
@@ -476,24 +497,6 @@ pub(crate) enum BackupCommand {
         /// Take the backup on this member (name or ID).
         #[arg(long)]
         member: Option<String>,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum ConfigCommand {
-    /// Print the cluster settings.
-    Show,
-    /// Change cluster settings. The value null restores a default.
-    #[command(after_help = "Examples:
-  regentctl config set durability=strict failover.max_lag=1000
-  regentctl config set failover.max_lag=null")]
-    Set {
-        /// Apply these name=value pairs together.
-        #[arg(required = true)]
-        assignments: Vec<String>,
-        /// Validate and show the changes without applying them.
-        #[arg(long)]
-        dry_run: bool,
     },
 }
 

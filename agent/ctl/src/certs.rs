@@ -108,6 +108,9 @@ fn usage_error(error: CertsError) -> Failure {
 impl CaLocation {
     fn open(args: &RotateCa) -> Result<Self, Failure> {
         match &args.dir {
+            Some(dir) if dir.is_dir() && !dir.join("ca.key").exists() => {
+                Err(Failure::Usage(format!("{} has no ca.key: if the key is lost, run `regent replace-ca`", dir.display())))
+            }
             Some(dir) => Ok(Self::Directory(dir.clone())),
             None => Ok(Self::Secret(Box::new(Secret::from_stdin()?))),
         }

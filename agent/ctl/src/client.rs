@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use regent_client::{Error, Method, Reply, Request, StatusCode};
 use regent_core::replies::ErrorReply;
 use regent_core::view::{ClusterView, MemberView};
@@ -14,6 +16,7 @@ use rustls::pki_types::ServerName;
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::{Args, Command, Output};
@@ -23,6 +26,8 @@ use crate::terminal;
 
 /// Time for a Raft election with split votes, and for the members' first reports to the new leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Just above the agents' own limit for a configuration change.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(65);
 const ELECTION_POLL: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
@@ -69,6 +74,46 @@ impl Client {
     /// A client for other members, by their API addresses.
     pub(crate) fn for_members(&self, members: &[&str]) -> Self {
         Self { connection: self.connection.for_members(members), ..self.clone() }
+    }
+
+    /// A client for the first database member that answers. It has credentials, and waits long enough for a validation. Secrets
+    /// thus never reach a witness, and a host that is powered off delays nothing.
+    pub(crate) async fn to_database_member(&self) -> Result<Self, Failure> {
+        if let Some(member) = self.first_database_member().await {
+            return Ok(member);
+        }
+        let view = self.cluster().await?;
+        let all = self.for_members(&view.members.iter().map(|member| member.api_address.as_str()).collect::<Vec<_>>());
+        all.first_database_member().await.ok_or_else(|| Failure::Unreachable("no database member answers".to_owned()))
+    }
+
+    async fn first_database_member(&self) -> Option<Self> {
+        let probe = |address: &Address| {
+            let mut one = self.clone();
+            one.connection.addresses = vec![address.clone()];
+            async move {
+                let own = MemberView::deserialize(&one.get::<Value>("/patroni").await.ok()?["regent"]).ok()?;
+                (!own.database_address.is_empty()).then(|| one.authenticated().with_min_timeout(OPERATION_TIMEOUT))
+            }
+        };
+        let replies: FuturesUnordered<_> = self.connection.addresses.iter().map(probe).collect();
+        replies.filter_map(std::future::ready).next().await
+    }
+
+    /// Posts `body` to the first member, and then relays between `local` and that connection until one of them closes.
+    pub(crate) async fn tunnel(&self, path: &str, body: &Value, mut local: UnixStream) -> Result<(), Failure> {
+        let address =
+            self.connection.addresses.first().ok_or_else(|| Failure::Usage("the member has no API address".to_owned()))?;
+        let unreachable = |reason: String| Failure::Unreachable(format!("{}: {reason}", address.authority));
+        let request =
+            Request { method: Method::POST, path, token: self.tokens().await?.first().map(String::as_str), body: Some(body) };
+        let upgrade = self.open(address).await.map_err(unreachable)?.upgrade(&address.authority, request, "sql");
+        let reply = timeout(self.connection.timeout, upgrade).await.map_err(|_| unreachable("no answer".to_owned()))?;
+        match reply.map_err(|error| unreachable(error.to_string()))? {
+            Ok(mut remote) => drop(tokio::io::copy_bidirectional(&mut local, &mut remote).await),
+            Err(refusal) => drop(check_status(refusal.status, refusal.json().unwrap_or_default())?),
+        }
+        Ok(())
     }
 
     /// Refuses to change the password of an account that a `Database` resource manages, because its Secrets would become stale.
@@ -257,19 +302,20 @@ impl Client {
         token: Option<&String>,
     ) -> Result<Reply, RequestFailure> {
         let max_wait = self.connection.timeout;
-        let endpoint = match &self.connection.tunnels {
-            // Open the tunnel without a timeout, because `kubectl` may have to log in first.
-            Some(tunnels) => tunnels.local_address(address.pod()).await.map_err(RequestFailure::NotSent)?,
-            None => address.authority.clone(),
-        };
-        let stream = match timeout(max_wait, self.connect(address, &endpoint)).await {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(reason)) => return Err(RequestFailure::NotSent(reason)),
-            Err(_) => return Err(RequestFailure::NotSent(format!("no connection within {max_wait:?}"))),
-        };
+        let stream = self.open(address).await.map_err(RequestFailure::NotSent)?;
         let request = Request { method: method.clone(), path, token: token.map(String::as_str), body };
         let sent = timeout(max_wait, stream.send(&address.authority, request)).await;
         sent.map_err(|_| RequestFailure::Sent(format!("no answer within {max_wait:?}")))?.map_err(|error| classify_error(&error))
+    }
+
+    async fn open(&self, address: &Address) -> Result<regent_client::Connection, String> {
+        let max_wait = self.connection.timeout;
+        let endpoint = match &self.connection.tunnels {
+            // Open the tunnel without a timeout, because `kubectl` may have to log in first.
+            Some(tunnels) => tunnels.local_address(address.pod()).await?,
+            None => address.authority.clone(),
+        };
+        timeout(max_wait, self.connect(address, &endpoint)).await.map_err(|_| format!("no connection within {max_wait:?}"))?
     }
 
     async fn connect(&self, address: &Address, endpoint: &str) -> Result<regent_client::Connection, String> {

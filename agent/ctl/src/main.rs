@@ -14,21 +14,26 @@ mod backup;
 mod certs;
 mod change;
 mod client;
+mod config;
 mod connection;
 mod console;
 mod database_ca;
 mod doctor;
 mod failure;
+mod host_access;
 mod journal;
 mod list;
 mod member;
 mod notifications;
+mod parameters;
 mod passwords;
 mod plugin;
 mod proxies;
+mod restart;
 mod restore;
 mod secret;
 mod settings;
+mod sql;
 mod stop;
 mod tables;
 mod terminal;
@@ -44,7 +49,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches};
 use tokio::signal::unix::{SignalKind, signal};
 
-use args::{Args, Command, ConfigCommand, Output, PasswordsCommand};
+use args::{Args, Command, Output, PasswordsCommand};
 use client::Client;
 use connection::Connection;
 use failure::Failure;
@@ -67,7 +72,9 @@ fn main() -> ExitCode {
         terminal::note(&format!("regentctl: cannot write the man pages to {}: {error}", directory.display()));
         return ExitCode::FAILURE;
     }
-    if let Command::Token { command } = &args.command {
+    if let Command::Token { command } = &args.command
+        && !command.is_cluster_wide()
+    {
         return token::run(command, args.output).map_or_else(|failure| report_failure(&failure, None), |()| ExitCode::SUCCESS);
     }
     // In scripts, the address in use is printed only with `--verbose` or after a failure.
@@ -146,10 +153,12 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Start(options) => stop::start(&client, &options, output).await,
         Command::Pause => change::pause(&client, true, output).await,
         Command::Resume => change::pause(&client, false, output).await,
-        Command::Config { command: ConfigCommand::Show } => settings::show(&client, output).await,
-        Command::Config { command: ConfigCommand::Set { assignments, dry_run } } => {
-            settings::set(&client, &assignments, dry_run, output).await
-        }
+        Command::Config { command } => Box::pin(config::run(&client, command, output)).await,
+        Command::Restart(args) => Box::pin(restart::run(&client, &args, output)).await,
+        Command::Parameters => parameters::run(&client, output).await,
+        Command::Sql(args) => sql::open(&client, &args).await,
+        Command::Kill(args) => sql::kill(&client, &args, output).await,
+        Command::Token { command } => token::run_in_cluster(&client, &command, output).await,
         Command::Reinit { member, force, yes } => change::reclone(&client, &member, force, yes, output).await,
         Command::Verify { member, now, wait } => verify::run(&client, member.as_deref(), now, wait, output).await,
         Command::Recover { member, dry_run, yes } => change::recover(&client, &member, dry_run, yes, output).await,
@@ -166,7 +175,7 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Report(args) => audit::print_sla_report(&client, &args, output).await,
         Command::Notifications { command } => notifications::run(&client, command, output).await,
         Command::Console(args) => console::run(client.verbatim(), &args, output).await,
-        Command::Completion { .. } | Command::Manpages { .. } | Command::Token { .. } => Ok(()), // handled in `main`
+        Command::Completion { .. } | Command::Manpages { .. } => Ok(()), // handled in `main`
     }
 }
 

@@ -1,4 +1,4 @@
-//! `config show` and `config set`.
+//! `config show` and `config set` for the cluster settings, such as `durability`.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,12 @@ pub(crate) async fn show(client: &Client, output: Output) -> Result<(), Failure>
 pub(crate) async fn set(client: &Client, assignments: &[String], dry_run: bool, output: Output) -> Result<(), Failure> {
     let patch = build_patch(assignments)?;
     let before: Value = client.get("/config").await?;
-    let preview = client.send_change(Method::PATCH, "/config?dry_run=true", &patch).await?;
+    let preview = client.send_change(Method::PATCH, "/config?dry_run=true", &patch).await.map_err(|failure| match failure {
+        Failure::Refused(reason) if reason.contains("unknown") => {
+            Failure::Refused(format!("{reason}\nhint: write a database parameter as parameters.NAME=VALUE"))
+        }
+        other => other,
+    })?;
     if dry_run {
         return crate::print(output, &preview, || {
             let changes = format_changes(&before, &preview["settings"]);

@@ -1,4 +1,4 @@
-//! `regentctl token`: edits the file of named tokens.
+//! `regentctl token`: edits the named tokens, in the cluster configuration or in a file.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
@@ -10,15 +10,17 @@ use regent_sys::file::{PRIVATE, replace};
 use serde_json::json;
 
 use crate::args::Output;
+use crate::client::Client;
+use crate::config;
 use crate::failure::Failure;
 use crate::tables;
 use crate::terminal;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Create a token and print it, once. The file gets only its hash.
+    /// Create a token and print it, once. Only its hash is stored.
     #[command(after_help = "Examples:
-  regentctl token create on-call --role operate > on-call.token")]
+  regentctl token create on-call --role operate --cluster > on-call.token")]
     Create {
         /// Show this name in the audit log.
         name: String,
@@ -44,11 +46,58 @@ pub(crate) struct TokenFile {
     /// Use this file, which is the agents' `named_tokens_file`.
     #[arg(long, default_value = "/etc/regent/named-tokens")]
     file: PathBuf,
+    /// Use the cluster configuration instead of a file. The change reaches all members at once.
+    #[arg(long, conflicts_with = "file")]
+    cluster: bool,
 }
 
 /// 256 random bits.
 pub(crate) fn generate() -> String {
     hex::encode(rand::random::<[u8; 32]>())
+}
+
+impl TokenCommand {
+    pub(crate) fn is_cluster_wide(&self) -> bool {
+        let (Self::Create { file, .. } | Self::Revoke { file, .. } | Self::List(file)) = self;
+        file.cluster
+    }
+}
+
+pub(crate) async fn run_in_cluster(client: &Client, command: &TokenCommand, output: Output) -> Result<(), Failure> {
+    let client = client.to_database_member().await?;
+    let current = config::read(&client).await?;
+    let key = |name: &str, must_exist: bool| match format!("tokens.{name}") {
+        key if current.values.contains_key(&key) == must_exist => Ok(key),
+        _ => Err(Failure::Usage(format!(
+            "{name} {}",
+            if must_exist { "has no token" } else { "has a token already: revoke it first" }
+        ))),
+    };
+    match command {
+        TokenCommand::Create { name, role, .. } => {
+            let token = format!("regent_{}", generate());
+            let line = NamedToken::new(name, *role, &token).map_err(Failure::Usage)?.to_string();
+            config::change(
+                &client,
+                &json!({ "set": { key(name, false)?: line[name.len() + 1..] }, "if_version": current.version }),
+            )
+            .await?;
+            crate::print(output, &json!({ "name": name, "role": role, "token": token }), || token.clone())
+        }
+        TokenCommand::Revoke { name, .. } => {
+            config::change(&client, &json!({ "unset": [key(name, true)?] })).await?;
+            crate::print(output, &json!({ "revoked": name }), || format!("revoked {name}"))
+        }
+        TokenCommand::List(_) => {
+            let tokens = current
+                .values
+                .iter()
+                .filter_map(|(key, role)| Some([key.strip_prefix("tokens.")?, role].map(terminal::clean_line)));
+            let rows: Vec<_> = tokens.collect();
+            let all: Vec<_> = rows.iter().map(|[name, role]| json!({ "name": name, "role": role })).collect();
+            crate::print(output, &all, || tables::plain(["NAME", "ROLE"], &rows))
+        }
+    }
 }
 
 pub(crate) fn run(command: &TokenCommand, output: Output) -> Result<(), Failure> {
@@ -95,7 +144,7 @@ impl TokenFile {
         let others =
             text.lines().filter(|line| !matches!(NamedToken::parse(line), Ok(Some(token)) if token.identity.name == name));
         write(&path, &others.map(str::to_owned).chain(new.map(ToString::to_string)).map(|line| line + "\n").collect::<String>())?;
-        terminal::note(&format!("regentctl: copy {} to every member", self.file.display()));
+        terminal::note(&format!("regentctl: copy {} to every member, or use --cluster", self.file.display()));
         Ok(())
     }
 }

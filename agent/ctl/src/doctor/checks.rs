@@ -5,6 +5,7 @@ mod address_rules;
 mod availability;
 mod backups;
 mod hosts;
+mod parameters;
 mod permissions;
 #[cfg(test)]
 mod tests;
@@ -23,7 +24,7 @@ enum Check {
     EachMember(fn(&Facts, &MemberView) -> Verdicts),
 }
 
-const CHECKS: [(&str, Check); 16] = [
+const CHECKS: [(&str, Check); 17] = [
     ("primary", Check::Cluster(availability::check_primary)),
     ("quorum", Check::Cluster(availability::check_quorum)),
     ("failover", Check::Cluster(availability::check_failover)),
@@ -36,6 +37,7 @@ const CHECKS: [(&str, Check); 16] = [
     ("disks", Check::EachMember(hosts::check_disk)),
     ("versions", Check::EachMember(hosts::check_version)),
     ("versions", Check::Cluster(hosts::check_mixed_versions)),
+    ("parameters", Check::Cluster(parameters::check_drift)),
     ("certificates", Check::EachMember(hosts::check_certificate)),
     ("backups", Check::Cluster(backups::check_repository)),
     ("backups", Check::EachMember(backups::check_replica_archiver)),
@@ -43,7 +45,7 @@ const CHECKS: [(&str, Check); 16] = [
 ];
 
 /// Checks that are skipped in a stopped cluster, where they would only report the stop as a fault of each member.
-const CHECKS_NEEDING_SERVERS: [&str; 5] = ["failover", "members", "ports", "addresses", "backups"];
+const CHECKS_NEEDING_SERVERS: [&str; 6] = ["failover", "parameters", "members", "ports", "addresses", "backups"];
 
 const START_AGENT_REMEDY: &str = "On its host, read `journalctl -u regent-agent` and start the agent (Kubernetes: `kubectl describe pod`). \
                            If it runs, check the address, the firewall and the certificates.";

@@ -30,6 +30,7 @@ pub(super) struct Facts {
     pub(super) agents: Vec<Agent>,
     /// `None` if the members' network is out of reach, as through `kubectl`.
     pub(super) ports: Option<Vec<Port>>,
+    pub(super) parameters: Fact<crate::parameters::Report>,
 }
 
 /// The replies from one API address.

@@ -14,13 +14,24 @@ use crate::journal::now_ms;
 pub(super) async fn collect_facts(client: &Client) -> Facts {
     let given = client.addresses();
     let agents = query_all(client, &given).await;
-    let mut facts = Facts { now_ms: now_ms().cast_signed(), cluster: best_view(&agents), agents, ports: None };
+    let mut facts = Facts {
+        now_ms: now_ms().cast_signed(),
+        cluster: best_view(&agents),
+        agents,
+        ports: None,
+        parameters: Err(Missing::NotReported),
+    };
 
     let remaining = facts.members().filter(|member| facts.agent(member).is_err() && !given.contains(&member.api_address));
     let remaining: Vec<String> = remaining.map(|member| member.api_address.clone()).collect();
     facts.agents.extend(query_all(client, &remaining).await);
     facts.cluster = best_view(&facts.agents);
 
+    // One agent reports the parameters of all members.
+    let reporter = facts.members().find_map(|member| facts.agent(member).ok()).map(|agent| agent.address.clone());
+    if let Some(address) = reporter {
+        facts.parameters = parse(get(&client.authenticated(), &address, "/parameters").await);
+    }
     if probe::IS_SUPPORTED && !client.is_tunneled() {
         let probes = facts.members().flat_map(|member| ports(&facts, member)).map(async |port| Port {
             error: probe::connect(&port.address, client.timeout()).await.err().map(|error| error.to_string()),

@@ -90,7 +90,15 @@ impl Report {
             rows.push([word, (*check).to_owned(), member.clone().unwrap_or_default(), verdict.message.clone()]);
             rows.extend(verdict.remedy.map(|remedy| [String::new(), String::new(), String::new(), format!("remedy: {remedy}")]));
         }
-        let end = if self.status > Status::Ok { "" } else { "No problem found." };
+        let cites_manual =
+            self.findings.iter().any(|finding| finding.verdict.remedy.is_some_and(|remedy| remedy.contains("docs/")));
+        let end = if cites_manual {
+            "The packages install docs/ in /usr/share/doc/regent."
+        } else if self.status > Status::Ok {
+            ""
+        } else {
+            "No problem found."
+        };
         format!("{}\n{end}", tables::plain(["STATUS", "CHECK", "MEMBER", "FINDING"], &rows))
     }
 

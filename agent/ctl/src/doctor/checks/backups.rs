@@ -15,7 +15,7 @@ const REPORT_OVERDUE_MS: u64 = 60_000;
 /// hour, because earlier releases do not report that setting.
 const ARCHIVER_STOPPED_MS: u64 = 3_600_000 + ARCHIVE_LAG_MAX_MS;
 const REMEDY_START_ARCHIVER: &str =
-    "Give every database member the same `backup` section, and start `regent-archive`: see docs/backup/backups.md.";
+    "Run `regentctl config set backup.store=URL`, and check that `regent-archive` runs: see docs/backup/backups.md.";
 const REMEDY_READ_LOG: &str = "Read the archiver's log (`journalctl -u regent-archive`, or `kubectl logs -c regent-archive`).";
 const REMEDY_ARCHIVE_GAP: &str =
     "No restore crosses a gap. Run `regentctl backup now` unless `regentctl backup list` shows a base backup after it.";

@@ -13,7 +13,8 @@ use crate::tables::bytes;
 
 const SKEW_MAX_MS: i64 = 5000;
 const DAY_MS: u64 = 86_400_000;
-const REMEDY_UPGRADE: &str = "Upgrade one member at a time, the replicas first: see docs/operate/rolling-upgrades.md.";
+const REMEDY_UPGRADE: &str =
+    "Install the same packages on all hosts, then run `regentctl restart`: see docs/operate/rolling-upgrades.md.";
 
 pub(super) fn check_ports(facts: &Facts, member: &MemberView) -> Verdicts {
     let Some(ports) = &facts.ports else { return Ok(vec![skipped("to probe ports, run doctor on a member or in its pod")]) };

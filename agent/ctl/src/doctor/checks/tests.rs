@@ -55,7 +55,13 @@ fn facts_with_view(change: impl FnOnce(&mut ClusterView)) -> Facts {
         backups: Ok(backups.clone()),
         router: Ok(RouterPorts::default()),
     };
-    Facts { now_ms: NOW_MS.cast_signed(), agents: view.members.iter().map(agent).collect(), cluster: Some(view), ports: None }
+    Facts {
+        now_ms: NOW_MS.cast_signed(),
+        agents: view.members.iter().map(agent).collect(),
+        cluster: Some(view),
+        ports: None,
+        parameters: Ok(Default::default()),
+    }
 }
 
 fn facts_with_agents(change: impl FnOnce(&mut Vec<Agent>)) -> Facts {

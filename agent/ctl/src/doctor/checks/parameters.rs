@@ -1,0 +1,35 @@
+//! Checks for drift: differences between desired and running parameters, and between members.
+
+use regent_core::view::ClusterView;
+
+use super::Verdicts;
+use crate::doctor::facts::{Facts, Missing};
+use crate::doctor::report::{ok, skipped, unknown, warning};
+use crate::parameters::Drift;
+
+const REMEDY_PERSISTED: &str = "Set it for all members with `regentctl config set parameters.NAME=VALUE`. Then remove it on that \
+    member with `ALTER SYSTEM RESET` or `RESET PERSIST`.";
+
+pub(super) fn check_drift(facts: &Facts, _: &ClusterView) -> Verdicts {
+    let report = match &facts.parameters {
+        Err(Missing::NotReported) => return Ok(vec![skipped("older agents do not report their parameters")]),
+        report => report.as_ref().map_err(Clone::clone)?,
+    };
+    let verdict = |drift: &Drift| match drift.kind.as_str() {
+        // The checks `members` and `versions` report these.
+        "not_applied" | "pending_restart" | "outdated_binary" => None,
+        "unknown" => {
+            Some(unknown(format!("not checked: {}", drift.text()), "Start or upgrade that member, and run doctor again."))
+        }
+        "files_changed" => {
+            Some(warning(drift.text(), "Run `systemctl reload regent-agent` on its host, or `regentctl restart`."))
+        }
+        "persisted" => Some(warning(drift.text(), REMEDY_PERSISTED)),
+        _ => Some(warning(drift.text(), "Set it for all members with `regentctl config set parameters.NAME=VALUE`.")),
+    };
+    Ok(if report.drift.is_empty() {
+        vec![ok("all servers run the configured values")]
+    } else {
+        report.drift.iter().filter_map(verdict).collect()
+    })
+}

@@ -1,0 +1,40 @@
+//! Credentials from this host's files, for requests that an API token alone must not allow.
+
+use std::path::{Path, PathBuf};
+
+use regent_access::{HOST_PROOF, host_proof};
+use serde_json::Value;
+
+use crate::failure::Failure;
+
+const MEMBER_CONFIG: &str = "/etc/regent/regent.yaml";
+
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct HostAccess {
+    /// Prove access to the hosts with this copy of the agents' `admin_password_file`. Root on a member needs no flag.
+    #[arg(long, value_name = "FILE", env = "REGENTCTL_ADMIN_PASSWORD_FILE")]
+    admin_password_file: Option<PathBuf>,
+}
+
+/// Reads the password in `given`, or else in the file that `key` of the local member's `database` section names.
+pub(crate) fn password(given: Option<&Path>, key: &str) -> Result<Option<String>, Failure> {
+    let local = || {
+        let config: Value = serde_saphyr::from_str(&std::fs::read_to_string(MEMBER_CONFIG).ok()?).ok()?;
+        std::fs::read_to_string(config["database"][key].as_str()?).ok()
+    };
+    let read = |path: &Path| {
+        std::fs::read_to_string(path).map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))
+    };
+    Ok(given.map(read).transpose()?.or_else(local).and_then(|text| text.lines().next().map(str::to_owned)))
+}
+
+impl HostAccess {
+    /// Adds the proof to `body`, if this user can read the password.
+    pub(crate) fn sign(&self, mut body: Value) -> Result<Value, Failure> {
+        if let Some(password) = password(self.admin_password_file.as_deref(), "admin_password_file")? {
+            body.sort_all_objects();
+            body[HOST_PROOF] = host_proof(password.trim_end(), &body.to_string()).into();
+        }
+        Ok(body)
+    }
+}

@@ -1,0 +1,57 @@
+//! `regentctl parameters`: desired and running values on each member.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::args::Output;
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::tables;
+
+/// The reply to `GET /parameters`.
+#[derive(Default, Deserialize)]
+pub(crate) struct Report {
+    /// By parameter, then by member.
+    parameters: BTreeMap<String, BTreeMap<String, Parameter>>,
+    pub(crate) drift: Vec<Drift>,
+}
+
+#[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+struct Parameter {
+    desired: Option<String>,
+    running: Option<String>,
+    source: Option<String>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Drift {
+    pub(crate) kind: String,
+    member: Option<String>,
+    message: String,
+}
+
+impl Drift {
+    pub(crate) fn text(&self) -> String {
+        self.member.as_ref().map_or_else(|| self.message.clone(), |member| format!("{member}: {}", self.message))
+    }
+}
+
+pub(crate) async fn run(client: &Client, output: Output) -> Result<(), Failure> {
+    let reply: Value = client.to_database_member().await?.get("/parameters").await?;
+    let report = Report::deserialize(&reply).map_err(|error| Failure::Refused(error.to_string()))?;
+    let mut rows = Vec::new();
+    for (name, by_member) in &report.parameters {
+        let mut groups = BTreeMap::<&Parameter, Vec<&str>>::new();
+        by_member.iter().for_each(|(member, parameter)| groups.entry(parameter).or_default().push(member));
+        rows.extend(groups.iter().map(|(parameter, members)| {
+            let cell = |value: &Option<String>| value.clone().unwrap_or_else(|| "-".to_owned());
+            [name.clone(), cell(&parameter.desired), cell(&parameter.running), cell(&parameter.source), members.join(", ")]
+        }));
+    }
+    let warnings: String = report.drift.iter().map(|drift| format!("warning: {}\n", drift.text())).collect();
+    crate::print(output, &reply, || {
+        format!("{}\n{warnings}", tables::plain(["PARAMETER", "DESIRED", "RUNNING", "SOURCE", "MEMBERS"], &rows).trim_end())
+    })
+}
