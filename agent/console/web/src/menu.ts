@@ -7,6 +7,7 @@ import { Settings } from "./pages/databases/Settings";
 import { Logs } from "./pages/Logs";
 import { Notifications } from "./pages/Notifications";
 import { Overview } from "./pages/overview/Overview";
+import { Parameters } from "./pages/parameters/Parameters";
 import { Performance } from "./pages/performance/Performance";
 import { SlaReport } from "./pages/SlaReport";
 import { Timeline } from "./pages/Timeline";
@@ -19,6 +20,7 @@ export const HOST_PAGES: Screen[] = [
   { path: "/", title: "Overview", component: Overview, icon: "M9 3h6v6H9zM3 15h6v6H3zM15 15h6v6h-6zM12 9v3M6 15v-3h12v3" },
   { path: "/timeline", title: "Timeline", component: Timeline, icon: "M3 4v16M7 7h6M10 12h8M15 17h6" },
   { path: "/performance", title: "Performance", component: Performance, icon: "M2 12h5l3-8 4 16 3-8h5" },
+  { path: "/parameters", title: "Parameters", component: Parameters, icon: "M6 3v18M12 3v18M18 3v18M3 8h6M9 16h6M15 11h6" },
   { path: "/backups", title: "Backups", component: Backups, icon: "M3 4h18v5H3zM5 9v11h14V9M10 13h4" },
   { path: "/connect", title: "Connect", component: Connect, icon: "M4 6l6 6-6 6M13 18h7" },
   { path: "/logs", title: "Logs", component: Logs, icon: "M4 5h16M4 10h11M4 15h16M4 20h8" },

@@ -22,7 +22,7 @@ function sendTest(name: string): Promise<Deliveries> {
 }
 
 function rows({ name, data, error }: Deliveries) {
-  const advice = mode.kubernetes ? "Set `spec.notifications` of the Database." : "Add `notifications` to its configuration.";
+  const advice = mode.kubernetes ? "Set `spec.notifications` of the Database." : "Add one with `regentctl config set`.";
   if (error) return [[name, NONE, <Badge tone="warn">Unknown</Badge>, NONE, withCode(error.message)]];
   if (data?.length === 0) return [[name, NONE, <Badge tone="warn">No target</Badge>, NONE, withCode(advice)]];
   return (data ?? []).map(({ target, delivered_ms, error }) => [
