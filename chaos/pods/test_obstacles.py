@@ -2,10 +2,11 @@
 
 from commands import error_of, step, wait_for, wait_for_success
 from database import Database
-from kubernetes import PROD, install_regent, node_lost, server_image
+from kubernetes import POSTGRES, PROD, install_regent, node_lost, server_image
 from statefulset import COUNT_ORDERS, CREATE_ORDERS
 
 NO_BACKUPS = {"store": "none"}
+NEEDS_RESTART = "max_connections" if POSTGRES else "back_log"
 
 
 def missing_schema_and_image():
@@ -57,7 +58,7 @@ def write(shop, order):
 
 
 def node_loss_during_a_rollout(shop):
-    shop.change(settings={"max_connections": "150"})
+    shop.change(settings={NEEDS_RESTART: "150"})
     shop.wait_for_status(says="updated first|started or replaced")
     # The last pod is replaced first, and by then the primary is the first pod.
     with node_lost("shop-1"):
@@ -71,7 +72,7 @@ def node_loss_during_a_rollout(shop):
 def node_loss_before_a_rollout(shop):
     with node_lost("shop-0"):
         shop.wait_for_status(copies="2/3")
-        shop.change(settings={"max_connections": "160"})
+        shop.change(settings={NEEDS_RESTART: "160"})
         shop.wait_for_status(says="shop-0", conditions="WaitsForCopies")
         write(shop, 4)
     shop.wait_for_condition("Settled", 600)

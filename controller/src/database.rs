@@ -11,6 +11,7 @@ mod compat;
 pub mod connection;
 pub mod defaults;
 pub mod kind;
+mod live_parameters;
 mod maintenance_window;
 pub mod metrics;
 pub mod observe;

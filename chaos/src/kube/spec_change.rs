@@ -13,8 +13,6 @@ use crate::ensure_in_time;
 /// Time for a change to take effect. It may replace every pod, and replicas return one at a time.
 const TIMEOUT: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The parameter to change. Every engine has it.
-const PARAMETER: &str = "max_connections";
 
 /// Version suffix of a fake patch release, which is the same image under another tag.
 const PATCH_SUFFIX: &str = ".99";
@@ -42,8 +40,10 @@ impl SpecChange {
     fn plan(fault: Fault, object: &Value, hour: u64) -> Self {
         let spec = &object["spec"];
         let single = |patch: Value| Self { patches: vec![(patch, "")], undo: None };
-        let current = spec["settings"][PARAMETER].as_str().and_then(|value| value.parse::<u32>().ok()).unwrap_or(200);
-        let parameters = json!({ PARAMETER: (current + 10).to_string() });
+        // These parameters need a restart.
+        let parameter = if spec["engine"] == "postgres" { "max_connections" } else { "back_log" };
+        let current = spec["settings"][parameter].as_str().and_then(|value| value.parse::<u32>().ok()).unwrap_or(200);
+        let parameters = json!({ parameter: (current + 10).to_string() });
         match fault {
             Fault::MoreMembers => {
                 let members = spec["members"].as_u64().unwrap_or(3);
@@ -140,12 +140,12 @@ mod tests {
 
     #[test]
     fn patch_differs_from_current_spec_and_undo_restores_it() {
-        let spec = json!({ "members": 3, "storage": "1Gi", "memory": "1Gi", "settings": { "max_connections": "210" } });
+        let spec = json!({ "members": 3, "storage": "1Gi", "memory": "1Gi", "settings": { "back_log": "210" } });
         let object = |version: &str| json!({ "spec": spec, "status": { "version": version } });
         let patch = |fault: Fault, version: &str| SpecChange::plan(fault, &object(version), 20).patches[0].0.clone();
         assert_eq!(patch(Fault::MoreMembers, ""), json!({ "members": 4 }));
         assert_eq!(SpecChange::plan(Fault::MoreMembers, &object(""), 0).undo, Some(json!({ "members": 3 })));
-        assert_eq!(patch(Fault::ChangeSettings, ""), json!({ "settings": { "max_connections": "220" } }));
+        assert_eq!(patch(Fault::ChangeSettings, ""), json!({ "settings": { "back_log": "220" } }));
         assert_eq!(patch(Fault::ChangeResources, ""), json!({ "cpu": "400m", "memory": "1100Mi" }));
         assert_eq!(
             [patch(Fault::NewVersion, "9.7"), patch(Fault::NewVersion, "9.7.99")],

@@ -17,7 +17,7 @@ use super::connection::{Account, Credentials, secret};
 use super::kind::{Database, DatabaseStatus};
 use super::observe::{AgentClient, Observer};
 use super::passwords::in_cluster_secret;
-use super::plan::{FAST_REQUEUE, Plan, Step, plan};
+use super::plan::{FAST_REQUEUE, Plan, Step};
 use super::template::MANAGER;
 use super::{aliases, readiness, switchover};
 use crate::client::{ApiError, call, find};
@@ -62,7 +62,7 @@ pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) ->
     let cluster = ClusterName::parse(&database.name_any())?;
     let (observed, agents) = Box::pin(Observer::new(client, database, agent_port).observe(&cluster)).await?;
     let now = Timestamp::now().to_string();
-    let mut plan = plan(database, &observed, &now);
+    let mut plan = Box::pin(super::live_parameters::apply_and_plan(database, &observed, &agents, &now)).await;
     let namespace = database.namespace().unwrap_or_default();
     let objects = Objects::with_manager(MANAGER, client.clone(), &namespace);
     let context = StepContext { client, namespace: &namespace, database, cluster: &cluster, objects, agents };

@@ -345,6 +345,12 @@ fn object_steps(database: &Database, observed: &ObservedState, rollout: &Rollout
     steps
 }
 
+/// Whether `database` renders the pod template that the StatefulSet has.
+pub(super) fn keeps_pods(database: &Database, observed: &ObservedState, now: &str) -> bool {
+    let input = render_input(database, observed, &rollout::plan_version(database, observed, now).tag);
+    observed.set.as_ref().is_some_and(|set| super::template::same_pods(&set.made_of, &RenderedObjects::new(database, &input).of))
+}
+
 fn render_input(database: &Database, observed: &ObservedState, version: &str) -> RenderInput {
     // Create the owner and reader accounts only in an empty database: existing data may already have those names.
     let initial = if passwords::starts_empty(database, observed) { ExtraAccounts::Agent } else { ExtraAccounts::None };

@@ -16,8 +16,19 @@ use crate::rest::problem::Problem;
 use crate::rest::upstream::{Kind, Upstream};
 
 const CONCURRENT_ACCESS_REVIEWS: usize = 16;
-const READ_PATHS: [&str; 8] =
-    ["/cluster", "/backups", "/restore", "/endpoints", "/notifications", "/performance", "/resources", "/logs"];
+const READ_PATHS: [&str; 11] = [
+    "/cluster",
+    "/backups",
+    "/restore",
+    "/endpoints",
+    "/notifications",
+    "/performance",
+    "/resources",
+    "/logs",
+    "/configuration",
+    "/parameters",
+    "/restart",
+];
 const WRITE_PATHS: [&str; 6] = ["/switchover", "/pause", "/resume", "/backups", "/restore", "/notifications/test"];
 
 /// The caller's role for one database, or for the whole namespace if `name` is empty.
