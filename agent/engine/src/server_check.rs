@@ -42,7 +42,19 @@ pub(crate) async fn run(
     }
 }
 
+/// Reads `NAME=NUMBER` from the last line of the output.
+pub(crate) fn figure(output: &str, name: &str) -> Option<u64> {
+    output.lines().last()?.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
+}
+
 impl ParameterCheck {
+    /// The servers accept any size. With overcommit, they then take memory until the kernel kills a process.
+    pub(crate) fn require_memory(&mut self, name: &str, needed_mb: u64, output: &str) {
+        if let Some(limit) = figure(output, "memory_mb").filter(|limit| needed_mb >= *limit) {
+            self.errors.push(format!("{name}: the server would need {needed_mb} MiB of memory, but has only {limit} MiB"));
+        }
+    }
+
     /// Records a server's warning. It refuses a changed value, but an older value must not block other changes.
     pub(crate) fn add_warning(&mut self, message: &str, changed: &BTreeSet<String>) {
         let is_changed = message.split(['\'', '"']).any(|word| changed.contains(&canonical_name(word)));

@@ -32,7 +32,7 @@ check_postgres() {
     esac
   done
   # This run loads the libraries and compares the limits with each other, without allocating shared memory.
-  "${server[@]}" -C shared_memory_size "$@" || return
+  shared_mb=$("${server[@]}" -C shared_memory_size "$@") || return
   # This run also checks extensions' parameters and the client rules. It ends by itself, because there is no WAL.
   printf '%s\n' "${CLIENT_RULES:-host all all all reject}" >pg_hba.conf
   printf '%s\n' "${CLIENT_MAPS:-}" >pg_ident.conf
@@ -57,9 +57,20 @@ check_files() {
   done
 }
 
+# The host's memory, or the container's limit if that is lower.
+memory_mb() {
+  local kb bytes file
+  read -r _ kb _ </proc/meminfo || return
+  for file in /sys/fs/cgroup/{memory.max,memory/memory.limit_in_bytes}; do
+    if read -r bytes <"$file" && [ "$bytes" -lt $((kb << 10)) ]; then kb=$((bytes >> 10)); fi
+  done
+  echo $((kb >> 10))
+} 2>/dev/null
+
 case $engine in
   postgres) check_postgres "$@" >/dev/null ;;
   mysql) check_files "$@"; "${server[@]}" --no-defaults --validate-config "$@" --datadir="$scratch" --log-error-verbosity=2 ;;
   mariadb) check_files "$@"; "${server[@]}" --no-defaults --help --verbose "$@" --datadir="$scratch" --tmpdir="$scratch" >/dev/null ;;
 esac
-echo "server exit code $?"
+code=$?
+echo "memory_mb=$(memory_mb) shared_mb=${shared_mb:-} server exit code $code"

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use regent_core::server_settings::is_applied;
 
-use super::{Administrator, set_global, variable};
+use super::{Administrator, expression, set_global, variable};
 use crate::mysql_family::external_files::relocates_data;
 use crate::mysql_family::session::{Call, Session};
 use crate::traits::{ParameterCheck, Parameters, RunningParameter};
@@ -26,6 +26,8 @@ const COMMON_PLUGINS: [&str; 9] = [
     "simple_password",
     "validate_password",
 ];
+/// The endings of the variables that size a buffer in memory.
+const BUFFER_SUFFIXES: [&str; 3] = ["buffer_size", "buffer_pool_size", "query_cache_size"];
 const LOADED_PLUGINS: &str = "SELECT LOWER(plugin_name) FROM information_schema.plugins WHERE plugin_library IS NOT NULL";
 
 impl Administrator {
@@ -49,7 +51,12 @@ impl Administrator {
             let is_loose = is_plugin && (running.is_empty() || running.contains_key(name));
             options.push(format!("--{}{name}={value}", if is_loose { "loose-" } else { "" }));
         }
-        let mut check = parse(&server_check::run(host, self.kind, options.into_iter(), Vec::new()).await?, changed);
+        let output = server_check::run(host, self.kind, options.into_iter(), Vec::new()).await?;
+        let mut check = parse(&output, changed);
+        for name in changed.iter().filter(|name| BUFFER_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))) {
+            let bytes: u64 = parameters.get(name).and_then(|value| expression(name, value).parse().ok()).unwrap_or(0);
+            check.require_memory(name, bytes >> 20, &output);
+        }
         check.unlisted = changed.iter().filter(|option| !running.contains_key(&variable(option))).cloned().collect();
         if let Some(session) = session.as_mut().filter(|_| check.errors.is_empty()) {
             for option in changed {

@@ -28,6 +28,11 @@ impl Postgres {
         let env = texts.filter(|(_, text)| text.len() < RULES_MAX).map(|(name, text)| (name.to_owned(), text.clone())).collect();
         let output = server_check::run(host, EngineKind::Postgres, options(parameters).into_iter(), env).await?;
         let mut check = parse(&output, changed);
+        let sizes: Vec<&str> =
+            changed.iter().map(String::as_str).filter(|name| name.ends_with("_buffers") || name.starts_with("max_")).collect();
+        if let Some(needed_mb) = server_check::figure(&output, "shared_mb").filter(|_| !sizes.is_empty()) {
+            check.require_memory(&sizes.join(", "), needed_mb, &output);
+        }
         let call = Call::new(server_check::ACTION, server_check::SQL_TIMEOUT);
         if !changed.is_empty()
             && let Ok(mut session) = self.status.target().connect(call).await
