@@ -143,6 +143,10 @@ rows:
     needs: [root]
     seconds: 360
     run: chaos/manual/fresh.sh $ENGINE test_setup.py -k restores
+  - name: operations
+    needs: [root, micromamba]
+    seconds: 480
+    run: chaos/manual/operations.sh $ENGINE
   - name: packages/install
     needs: [root]
     seconds: 270
@@ -569,6 +573,10 @@ rows:
     needs: [nodes, micromamba]
     seconds: 780
     run: chaos/pods/run.sh test_obstacles.py --engine $ENGINE
+  - name: kube-parameters
+    needs: [nodes, micromamba]
+    seconds: 360
+    run: chaos/pods/run.sh test_parameters.py --engine $ENGINE
   - name: kube-cpu-limit
     needs: [nodes, micromamba]
     seconds: 780

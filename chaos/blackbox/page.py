@@ -99,11 +99,11 @@ class Page:
             blocks = [block for block in self.blocks if block.heading == heading]
             assert blocks, f"no commands under {heading!r}"
             for block in blocks:
-                script = block.script
+                script, expected = block.script, block.expected
                 for example, value in (values or {}).items():
-                    script = script.replace(example, value)
+                    script, expected = script.replace(example, value), expected.replace(example, value)
                 for host in block.hosts:
-                    output = run(host, script, block.expected, poll=block.poll)
+                    output = run(host, script, expected, poll=block.poll)
                 block.executed = True
         return output
 

@@ -23,8 +23,8 @@ class Delivery:
 class Receiver(ThreadingHTTPServer):
     """Accepts `/webhook` and `/slack` while `is_up`."""
 
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
+    def __init__(self, address: tuple[str, int] = ("127.0.0.1", 0)) -> None:
+        super().__init__(address, Handler)
         self.key = base64.b64encode(os.urandom(32)).decode()
         self.is_up = True
         self.accepted: list[Delivery] = []

@@ -24,6 +24,7 @@ from browser import (
 )
 from commands import error_of, step, wait_for
 from fixtures import kill_member
+from machine import POSTGRES
 from playwright.sync_api import expect
 
 MARKUP = "<img src=x><b>bold</b>"
@@ -199,16 +200,38 @@ def test_connect_report_and_notifications(page, cluster, receiver):
     check_screen(page, "notifications")
 
 
+def test_a_parameter_is_validated_set_and_applied_by_a_restart(page, cluster):
+    name = "max_files_per_process" if POSTGRES else "back_log"
+    log_in(page, cluster.tokens["dba"])
+    visit(page, "Parameters")
+    button(page, "Set parameter").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("Name").fill(name)
+    dialog.get_by_label("Value").fill("lots")
+    button(dialog, "Dry run").click()
+    expect(dialog.get_by_role("alert")).to_contain_text(name)
+    dialog.get_by_label("Value").fill("111")
+    button(dialog, "Set parameter").click()
+    values = card(page, "Desired and running values")
+    expect(values.get_by_text("Pending restart")).to_have_count(3)
+    expect(card(page, "History")).to_contain_text("dba")
+    check_screen(page, "parameters")
+    button(page, "Rolling restart").click()
+    confirm(page, "Rolling restart")
+    expect(values).to_contain_text("No drift", timeout=180_000)
+    expect(button(page, "Rolling restart")).to_be_enabled()
+
+
 def test_a_viewer_can_change_nothing(page, console, cluster):
     with page.expect_response("**/api/session") as login:
         log_in(page, cluster.tokens["auditor"])
-    for screen in ("Overview", "Backups", "Notifications"):
+    for screen in ("Overview", "Backups", "Parameters", "Notifications"):
         visit(page, screen)
         for action in page.get_by_role("main").get_by_role("button").all():
             expect(action).to_be_disabled()
             expect(action).to_have_accessible_description(re.compile("Needs the (operate|admin) role"))
     headers = {"Authorization": f"Bearer {login.value.json()['session']}"}
-    for path in ("pause", "switchover", "backups", "restore", "notifications/test"):
+    for path in ("pause", "switchover", "backups", "restore", "notifications/test", "configuration", "restart"):
         assert page.request.post(f"{console['url']}api/members/m1/{path}", headers=headers).status == 403
 
 

@@ -18,12 +18,14 @@ if [ -z "${REGENT_MACHINES:-}" ]; then
   "$repo/chaos/prepare.sh" <(printf '%s\n' dpkg-dev rpm)
   machine_image=$("$repo/chaos/rootfs/installed.sh" "$ENGINE")
   PATH=$("$repo/chaos/apps/install.sh" lint)/lint/venv/bin:$PATH
+  [ -z "${WITH_S3:-}" ] || install_s3
 fi
 isolate "$programs" "$@"
 shift
 
 "$repo/packaging/dist.sh" --programs "$programs" --out "$work/dist" --fast deb >/dev/null
 boot_hosts db1 db2 db3
+[ -z "${WITH_S3:-}" ] || start_s3
 for machine in 1 2 3; do
   cp "$work"/dist/*.deb "$work/m$machine/root/root/regent.deb"
   on "$machine" ip route add default via "$(address 254)"

@@ -7,6 +7,11 @@ from page import execute, init_pid, run
 PREPARE_HOSTS = ("Create certificates and passwords", "Copy the files", "Write the configuration", "Set up the services")
 CREATE_ORDERS = "DROP TABLE IF EXISTS orders; CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id"
 ORDERS = list(range(1, 1001))
+S3 = {
+    "YOUR_ACCESS_KEY": "regent",
+    "YOUR_SECRET_KEY": "only-for-tests",
+    "https://s3.eu-central-1.amazonaws.com": "http://10.0.0.254:8333",
+}
 
 
 def psql(query: str, member: int = 1, port: int = 6001) -> str:

@@ -65,6 +65,10 @@ boot() {
   # All machines share one backup directory.
   mkdir -p "$home/root/var/backups/regent"
   mountpoint -q "$home/root/var/backups/regent" || mount --bind "$work/store" "$home/root/var/backups/regent"
+  # A test that fills the data volume sets its size.
+  if [ -n "${DATA_VOLUME:-}" ] && ! mountpoint -q "$home/root/var/lib/regent/db"; then
+    mount --mkdir -t tmpfs -o "size=$DATA_VOLUME,mode=755" data "$home/root/var/lib/regent/db"
+  fi
   # Without a machine ID this would be a first boot, which enables every installed unit.
   [ -s "$home/root/etc/machine-id" ] || head -c 16 /dev/urandom | od -An -tx1 | tr -d ' \n' >"$home/root/etc/machine-id"
   if ! grep -Eq '^(postgres|mysql):' "$home/root/etc/passwd"; then
@@ -112,4 +116,24 @@ boot_hosts() {
     ln -s "../m$machine" "$work/hosts/${!machine}"
     for other in $(seq $#); do echo "$(address "$other") ${!other}"; done >>"$work/m$machine/root/etc/hosts"
   done
+}
+
+# install_s3: puts SeaweedFS on the PATH. Call it before `isolate`.
+install_s3() {
+  local prefix=${REGENT_CACHE:-$HOME/.cache/regent}/seaweedfs
+  PATH+=:$prefix/bin
+  command -v weed >/dev/null || micromamba create -y -q -p "$prefix" -c conda-forge --override-channels seaweedfs >&2
+}
+
+create_bucket() { timeout 10 weed shell -master="$(address 254):9333" <<<'s3.bucket.create -name backups' | grep 'created bucket'; }
+
+# start_s3: serves the bucket `backups` to the machines.
+start_s3() {
+  mkdir "$work/s3"
+  echo '{"identities":[{"name":"regent","credentials":[{"accessKey":"regent","secretKey":"only-for-tests"}],"actions":["Admin"]}]}' \
+    >"$work/s3/keys.json"
+  # Its parts talk through sockets with fixed names in /tmp, which parallel scenarios must not share.
+  unshare --mount sh -c "mount --bind '$work/s3' /tmp && exec weed server -s3 -dir=/tmp -ip=$(address 254) -s3.config=/tmp/keys.json \
+    -master.volumeSizeLimitMB=256 -volume.max=20 -master.telemetry=false" >"$work/s3/log" 2>&1 &
+  wait_for 120 'the S3 bucket' "$work/s3/log" create_bucket
 }

@@ -12,20 +12,13 @@ set -euo pipefail
 
 # Downloads come first, because the namespaces have no outside network.
 if [ -z "${REGENT_MACHINES:-}" ]; then
-  seaweedfs=${REGENT_CACHE:-$HOME/.cache/regent}/seaweedfs
-  PATH=$("$repo/chaos/apps/install.sh" lint)/lint/venv/bin:$PATH:$seaweedfs/bin
-  command -v weed >/dev/null || micromamba create -y -q -p "$seaweedfs" -c conda-forge --override-channels seaweedfs >&2
+  PATH=$("$repo/chaos/apps/install.sh" lint)/lint/venv/bin:$PATH
+  install_s3
   postgres18=$(REGENT_VERSIONS=postgres=18 "$repo/chaos/rootfs/versions.sh" postgres)
   export postgres18
 fi
 isolate "$programs" "$@"
 root=$postgres18:$root
-
-mkdir "$work/s3"
-echo '{"identities":[{"name":"regent","credentials":[{"accessKey":"regent","secretKey":"only-for-tests"}],"actions":["Admin"]}]}' \
-  >"$work/s3.json"
-weed server -s3 -dir="$work/s3" -ip="$(address 254)" -s3.config="$work/s3.json" -master.volumeSizeLimitMB=256 -volume.max=20 \
-  -master.telemetry=false >"$work/s3/log" 2>&1 &
 
 boot_hosts db1 db2 db3 db4 app admin
 # Debian's package scripts, which create this user and its directories, have not run.
@@ -47,8 +40,7 @@ for machine in 1 2 3 4; do
   on "$machine" systemctl start ssh
 done
 
-create_bucket() { timeout 10 weed shell -master="$(address 254):9333" <<<'s3.bucket.create -name backups' | grep 'created bucket'; }
-wait_for 120 'the S3 bucket' "$work/s3/log" create_bucket
+start_s3
 
 cd "$repo/chaos/manual"
 export PYTHONDONTWRITEBYTECODE=1 PYTEST_ADDOPTS=--exitfirst

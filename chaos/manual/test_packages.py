@@ -72,10 +72,8 @@ def bring_back_db1():
 
 
 def start_backups():
-    values = {"s3://backups/regent": "file:///var/backups/regent", ", options_file: /etc/regent/s3": ""}
-    if ENGINE != "postgres":
-        values["User=postgres"] = "User=mysql"
-    Page("backup/backups").paste("Configure the repository", "Start the archiver", "Check", values=values)
+    run("db1", "regentctl config set backup.store=file:///var/backups/regent")
+    Page("backup/backups").paste("Check")
     wait_for("a base backup", verified_backups)
 
 
@@ -109,7 +107,8 @@ def upgrade(writer):
     run("db1", "regentctl backup now")
     wait_for("a base backup", lambda: verified_backups() > bases)
 
-    Page("start/packages").paste("Start the new version")
+    for host in reversed(HOSTS):
+        run(host, "systemctl reload regent-agent && systemctl try-restart regent-archive")
     wait_for_members()
     writer.report_gap("the new agents run")
     assert set(at_once(agent_binary)) == {"/usr/bin/regent"}

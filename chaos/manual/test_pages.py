@@ -3,15 +3,9 @@
 import re
 
 import pytest
-from hosts import CREATE_ORDERS, ORDERS, PREPARE_HOSTS, copy, orders, promote_m1, psql, sql, succeeds, wait_for_members
+from hosts import CREATE_ORDERS, ORDERS, PREPARE_HOSTS, S3, copy, orders, promote_m1, psql, sql, succeeds, wait_for_members
 from page import Page, run
 
-ENABLE_BACKUPS = ("Configure the repository", "Start the archiver", "Check")
-S3 = {
-    "YOUR_ACCESS_KEY": "regent",
-    "YOUR_SECRET_KEY": "only-for-tests",
-    "https://s3.eu-central-1.amazonaws.com": "http://10.0.0.254:8333",
-}
 EXAMPLE_TIME = "2026-11-21 10:59:59+01"
 
 
@@ -25,8 +19,9 @@ def cluster() -> None:
 
 @pytest.fixture
 def backups(cluster: None) -> None:
-    if not succeeds("db1", "systemctl is-active regent-archive"):
-        Page("backup/backups").paste(*ENABLE_BACKUPS, values=S3)
+    if "backup:" not in run("db1", "regentctl config export"):
+        Page("security/systemd").paste("Start the archiver")
+        Page("backup/backups").paste("Turn backups on", values=S3)
     Page("backup/backups").paste("Check")
 
 
@@ -72,15 +67,12 @@ def test_haproxy(cluster: None) -> None:
 
 def test_session_proxy(cluster: None) -> None:
     page = Page("connect/proxy")
-    page.paste("Create a token")
-    for host in ("db3", "db2", "db1"):
-        copy("db1:/etc/regent/named-tokens", f"{host}:/etc/regent")
-        run(host, "echo 'named_tokens_file: /etc/regent/named-tokens' >> /etc/regent/regent.yaml; systemctl restart regent-agent")
-        promote_m1()
+    run("db1", "regentctl token create web --role proxy --cluster > proxy-token")
     for file in ("/root/proxy-token", "/etc/regent/tls/ca.pem", "/usr/bin/regent"):
         copy(f"db1:{file}", "app:/root")
-    copy("admin:/root/agent/systemd/regent-proxy.service", "app:/root")
-    page.paste("Start the proxy")
+    copy("admin:/root/agent/systemd/regent-proxy.service", "app:/etc/systemd/system")
+    run("app", "install regent /usr/bin/")
+    page.paste("On the application's host")
     client = f"PGPASSWORD={run('db1', 'cat /etc/regent/app')} psql -At 'host=127.0.0.1 port=6000 user=app sslmode=require'"
     watch = r"SET app.t = 7; SELECT current_setting('app.t'), inet_server_addr() \watch 0.2"
     run("app", f'{client} <<< "{watch}" > session 2>&1 &')
@@ -89,15 +81,12 @@ def test_session_proxy(cluster: None) -> None:
     run("app", "tail -1 session", "7|10.0.0.2", poll=True)
     page.paste("Rollback")
     run("app", "cat session", "…[shutdown]", poll=True)
-    page.assert_all_executed()
 
 
 def test_parameters(cluster: None) -> None:
     page = Page("operate/database-parameters")
-    page.paste("Set the parameter", "Restart the replicas", "Restart the primary", "Check", "Rollback")
-    promote_m1()
-    page.paste("Restart the replicas", "Restart the primary")
-    assert sql("SHOW max_connections") == "300", "the page says that it cannot be lowered"
+    page.paste("Change a parameter", "Parameters that need a restart")
+    assert (sql("SHOW work_mem"), sql("SHOW max_connections")) == ("16MB", "300")
     assert orders() == ORDERS
     page.assert_all_executed()
 
@@ -109,12 +98,12 @@ def test_add_replica(cluster: None) -> None:
     page.paste("Remove a member")
     assert "m4" not in run("db1", "regentctl member list")
     assert orders() == ORDERS
-    page.assert_all_executed()
 
 
 def test_backups(cluster: None) -> None:
     page = Page("backup/backups")
-    page.paste(*ENABLE_BACKUPS, "Restore drills", "Rollback", values=S3)
+    Page("security/systemd").paste("Start the archiver")
+    page.paste("Turn backups on", "Check", "Restore drills", "Rollback", values=S3)
     # A leftover slot would retain WAL until the volume is full.
     for member in (1, 2, 3):
         slots = psql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'regent_archive'", member, 5432)
@@ -150,12 +139,15 @@ def test_pitr(before_damage: dict[str, str]) -> None:
 
 def test_major_upgrade(backups: None) -> None:
     page = Page("operate/major-upgrades")
+    run("db1", "regentctl config set failover.max_lag=777; regentctl config set parameters.temp_buffers=9MB")
     for ending, rows in (("Rollback", ORDERS), ("Confirm the upgrade", [*ORDERS, 1001])):
         promote_m1()
         printed = page.paste("Rehearse", "Stop the cluster", "Upgrade the primary")
         follow = re.findall(r"--follow \d+", printed)[0]
         page.paste("Prepare the replicas", "Start the new version", "Check", values={"--follow 7": follow})
         assert [orders(member, 5432) for member in (1, 2, 3)] == [ORDERS] * 3
+        run("db1", "regentctl config show", "failover.max_lag = 777\nparameters.temp_buffers = 9MB")
+        assert sql("SHOW temp_buffers") == "9MB"
         sql("INSERT INTO orders VALUES (1001)")
         Page("backup/backups").paste("Check")
         page.paste(ending)

@@ -67,8 +67,8 @@ def adopt():
 
 
 def back_up():
-    shared_directory = {"s3://backups/regent": "file:///var/backups/regent", ", options_file: /etc/regent/s3": ""}
-    Page("backup/backups").paste("Configure the repository", "Start the archiver", values=shared_directory)
+    Page("security/systemd").paste("Start the archiver")
+    run("db1", "regentctl config set backup.store=file:///var/backups/regent")
     wait_for("a base backup", lambda: '"bases":[{' in execute("app", "curl -s -m 2 http://10.0.0.1:8008/backups").stdout)
     for host in ("db1", "db2", "db3"):
         assert set(run(host, "ps -o user= -C regent").split()) == {"postgres", "regent", "root"}

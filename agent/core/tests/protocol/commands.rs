@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use regent_core::state::{Applied, ClusterIdentity, Command, HandedOver, Phase, SyncChange, SyncMode, Tags};
+use regent_core::configuration::Configuration;
+use regent_core::state::{Applied, ClusterIdentity, Command, HandedOver, OperationsUpdate, Phase, SyncChange, SyncMode, Tags};
 use regent_core::{ClusterState, EngineKind, Epoch, MemberId, Settings};
 
 use super::support::{A, B, C, assert_covered, member_info, position, promotion, serving_cluster, variants};
 
 variants!(COMMANDS, name, Command: Create CreateStandby Appoint Serving CorrectLoss Vacate SetSync SetSettings Pause
     RequestSwitchover RequestHandOver HandOver Settle EndSwitchover AddMember GoOnAlone Restore Upgrade EndRestore RetireMember
-    RemoveMember SetStopped);
+    RemoveMember SetStopped UpdateOperations);
 
 /// A test case. The first function returns the initial state and the command to apply. The second checks the resulting state.
 type Row = (fn() -> (ClusterState, Command), fn(&ClusterState) -> bool);
@@ -95,6 +96,13 @@ const ROWS: &[Row] = &[
     ),
     (|| (serving_cluster(), Command::Pause { paused: true }), |state| state.paused),
     (|| (serving_cluster(), Command::SetStopped { stopped: true }), |state| state.stopped),
+    (
+        || {
+            let first = Configuration::default().with_changes(Vec::new(), "dba", 0);
+            (serving_cluster(), Command::UpdateOperations(Box::new(OperationsUpdate::Configuration(first))))
+        },
+        |state| state.operations.configuration.version == 1,
+    ),
     (
         || (serving_cluster(), switchover_request()),
         |state| state.switchover.as_ref().is_some_and(|request| request.to == Some(B)),

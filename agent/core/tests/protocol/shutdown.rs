@@ -64,6 +64,14 @@ fn stopping_primary_is_killed_if_commits_may_still_await_acks() {
 }
 
 #[test]
+fn rolling_restart_never_stops_a_writable_server() {
+    let mut b = promoted_primary();
+    b.member.set_restart_requested(true);
+    let outputs = b.step(Input::Tick);
+    assert!(op(&outputs).is_none() && !disarms_fencing(&outputs), "{outputs:?}");
+}
+
+#[test]
 fn a_server_stays_down_until_the_cluster_is_started() {
     let mut b = Harness::unconnected(EngineKind::Mysql, Record::default(), &stopped(serving_cluster()));
     assert_eq!(op(&b.step(Input::SupervisorUp { nonce: NONCE, running: false, armed: None, empty: false })), None);
