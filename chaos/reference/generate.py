@@ -27,20 +27,26 @@ class Key(NamedTuple):
     default: str
 
 
-def commands(binaries: Path, words: list[str], inherited: frozenset[str] = frozenset()) -> Iterator[str]:
-    """Yields a section for a command and each subcommand, without the options that a parent command lists."""
+def commands(binaries: Path, words: list[str], first_use: dict[str, str], inherited: frozenset[str] = frozenset()) -> Iterator[str]:
+    """Yields a section for a command and each subcommand, without the options that an earlier section explains."""
     output = re.sub(r" +\n", "\n", read_help(binaries, words))
     own = OPTION.sub(lambda option: "" if option["long"] in inherited else option[0], output)
+    title = " ".join(words)
+    repeated = {option["long"]: at for option in OPTION.finditer(own) if (at := first_use.setdefault(option[0], title)) != title}
+    links = ", ".join(f"[`{name}`](#{at.replace(' ', '-')})" for name, at in repeated.items())
+    own = OPTION.sub(lambda option: "" if option["long"] in repeated else option[0], own)
+    own = re.sub(r"(?m)^  help  .*\n", "", own)
     own = re.sub(r"^\w+:\n+(?=\S|\Z)", "", own, flags=re.MULTILINE)
-    own = re.sub(r"\n{3,}", "\n\n", own).strip()
-    yield f"{'#' * max(2, len(words))} {' '.join(words)}\n\n```text\n{own}\n```\n"
+    own = re.sub(r"\n{3,}", "\n\n", own).replace("Options:\n\n", "Options:\n").strip()
+    yield f"{'#' * max(2, len(words))} {title}\n\n```text\n{own}\n```\n" + (f"\nAlso takes {links}.\n" if links else "")
     for name in subcommands(output):
-        yield from commands(binaries, [*words, name], inherited.union(option["long"] for option in OPTION.finditer(output)))
+        listed = inherited.union(option["long"] for option in OPTION.finditer(output))
+        yield from commands(binaries, [*words, name], first_use, listed)
 
 
 def command_page(binaries: Path, name: str) -> str:
     head = f"# {name} command reference\n\n<!-- Generated from --help by chaos/reference/generate.py. -->\n"
-    return "\n".join([head, "Global options are listed once, in the first section.\n", *commands(binaries, [name])])
+    return "\n".join([head, "Global options are listed once, in the first section.\n", *commands(binaries, [name], {})])
 
 
 def text(node: Node | None) -> str:
