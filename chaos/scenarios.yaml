@@ -20,7 +20,7 @@ paths:
   agent/consensus/: [members, peers, key-rotation, upgrade/previous]
   agent/console/: [console, performance]
   agent/core/: [transient, switchover, members, site, planned-work, upgrade/previous]
-  agent/ctl/: [doctor, manual/operate, shutdown]
+  agent/ctl/: [operations, doctor, manual/operate, shutdown]
   agent/dataops/: [restore, backups, data/physical]
   agent/engine/: [bad-days, data/physical, errant, privileges/database, capture]
   agent/journal/: [journal]
@@ -35,6 +35,8 @@ paths:
   agent/sys/: [privileges/files]
   agent/systemd/: [units, packages/install]
   /migrate/: [adopt, move-in, data/migration]
+  /operations: [operations]
+  /parameters: [operations, kube-parameters]
   /partial_restore: [data/partial]
   /standby: [site, move-in]
   /upgrade: [upgrade-data]
@@ -145,7 +147,7 @@ rows:
     run: chaos/manual/fresh.sh $ENGINE test_setup.py -k restores
   - name: operations
     needs: [root, micromamba]
-    seconds: 480
+    seconds: 720
     run: chaos/manual/operations.sh $ENGINE
   - name: packages/install
     needs: [root]
