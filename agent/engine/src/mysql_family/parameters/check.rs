@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use regent_core::server_settings::is_applied;
+use regent_core::server_settings::{is_applied, only_sets_session};
 
 use super::{Administrator, expression, set_global, variable};
 use crate::mysql_family::external_files::relocates_data;
 use crate::mysql_family::session::{Call, Session};
 use crate::traits::{ParameterCheck, Parameters, RunningParameter};
-use crate::{EngineError, Host, server_check};
+use crate::{EngineError, Host, server_check, verify};
 
 /// `SET` validates all its assignments before it applies any. This last one always fails, so the statement is a dry run.
 const FAILING_ASSIGNMENT: &str = ", GLOBAL sync_binlog = 'dry run'";
@@ -66,6 +66,21 @@ impl Administrator {
         Ok(check)
     }
 
+    /// Returns the error of SQL that would end every new session, including those of replicas.
+    async fn try_init_sql(&self, name: &str, sql: &str) -> Result<Option<String>, EngineError> {
+        let call = Call::new(server_check::ACTION, server_check::SQL_TIMEOUT);
+        // `init_connect` runs without privileges. But its current value may be what keeps such accounts out.
+        let mut session = match self.target.for_user(verify::ACCOUNT, self.target.password()).without_setup().connect(&call).await
+        {
+            Ok(session) if name == "init_connect" => session,
+            _ => self.target.connect(&call).await?,
+        };
+        match session.run(&call, sql).await {
+            Err(failed) if failed.number == 0 => Err(failed.into()),
+            result => Ok(result.err().map(|failed| failed.error.detail)),
+        }
+    }
+
     /// Records whether the running server would accept the value.
     async fn try_set(
         &self,
@@ -79,6 +94,8 @@ impl Administrator {
             // MariaDB accepts a truncated name, which is more likely a typo.
             let full = running.keys().find(|full| full.strip_prefix(&name).is_some_and(|rest| !rest.starts_with('_')));
             check.errors.extend(value.and(full).map(|full| format!("'{option}' is incomplete: write '{full}'")));
+        } else if let Some(sql) = value.filter(|sql| name.starts_with("init_") && !sql.is_empty() && only_sets_session(sql)) {
+            check.errors.extend(self.try_init_sql(&name, sql).await?.map(|error| format!("{option}: {error}")));
         } else if self.allows_set(&name) {
             let call = Call::new(server_check::ACTION, server_check::SQL_TIMEOUT);
             match set_global(session, &call, &name, value, FAILING_ASSIGNMENT).await {
@@ -104,7 +121,7 @@ fn parse(output: &str, changed: &BTreeSet<String>) -> ParameterCheck {
             // The later errors are consequences of the first.
             check.errors.extend((check.errors.is_empty() && message != "Aborting").then(|| message.to_owned()));
         } else if message.starts_with("option '") && !is_rounded(message) {
-            check.add_warning(message, changed);
+            check.add_warning(message.trim_end_matches(" Set to OFF."), changed);
         }
     }
     if check.errors.is_empty() && !output.trim_end().ends_with("server exit code 0") {
