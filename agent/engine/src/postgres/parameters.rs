@@ -23,6 +23,7 @@ use crate::traits::{Administration, ParameterCheck, Parameters, RunningParameter
 use crate::{EngineError, Fault, Host, replication_tls};
 
 /// `pg_settings.pending_restart` stays set after a pending value is removed again, so this query reads the files instead.
+/// Where this session's own value hides the server's, the value comes from the files too, unless an `ALTER SYSTEM` awaits a reload.
 const RUNNING_SQL: &str = "\
     WITH entries AS MATERIALIZED (SELECT * FROM pg_file_settings), files AS (\
       SELECT lower(coalesce(name, substring(error FROM '^parameter \"(.*)\" cannot be changed'))) AS key, \
@@ -33,7 +34,9 @@ const RUNNING_SQL: &str = "\
       FROM entries GROUP BY 1) \
     SELECT coalesce(key, lower(name)) AS name, persisted, in_user_file, coalesce(desired, boot_val) AS desired, \
            (unapplied AND context = 'postmaster') IS TRUE AS pending, \
-           CASE WHEN source NOT IN ('client', 'session', 'user', 'database', 'database user') THEN current_setting(name) END AS value \
+           CASE WHEN source NOT IN ('client', 'session', 'user', 'database', 'database user') THEN current_setting(name) \
+                WHEN name IS NULL THEN current_setting(key, true) \
+                WHEN (pg_stat_file('postgresql.auto.conf', true)).modification <= pg_conf_load_time() THEN desired END AS value \
     FROM pg_settings FULL JOIN files ON key = lower(name)";
 
 const UNLOGGED_SQL: &str = "SELECT current_database() || '.' || oid::regclass AS name FROM pg_class \
@@ -112,7 +115,8 @@ impl Administration for Postgres {
     }
 
     async fn running_parameters(&self, deadline: Duration) -> Result<BTreeMap<String, RunningParameter>, EngineError> {
-        let rows = self.status.target().connect(Call::new("read the parameters", deadline)).await?.rows(RUNNING_SQL).await?;
+        let target = self.status.target().clone().without_setting("work_mem");
+        let rows = target.connect(Call::new("read the parameters", deadline)).await?.rows(RUNNING_SQL).await?;
         let unmanaged = rows.iter().filter(|row| server_settings::check(EngineKind::Postgres, row.text("name")).is_ok());
         Ok(unmanaged.map(|row| (row.text("name").to_owned(), running_parameter(row))).collect())
     }
