@@ -147,8 +147,8 @@ rows:
     run: chaos/manual/fresh.sh $ENGINE test_setup.py -k restores
   - name: operations
     needs: [root, micromamba]
-    seconds: 720
-    run: chaos/manual/operations.sh $ENGINE
+    seconds: 660
+    run: WITH_S3=1 DATA_VOLUME=4g STOCK_POOL=$(chaos/apps/install.sh go)/go/client chaos/manual/fresh.sh $ENGINE test_operations.py -s
   - name: packages/install
     needs: [root]
     seconds: 270

@@ -1,4 +1,4 @@
-"""Every routine task, in this order on one cluster, pasted from the manual. Run by operations.sh."""
+"""Every routine task, in this order on one cluster, pasted from the manual."""
 
 import json
 import os
@@ -84,6 +84,7 @@ def test_reloadable_parameter():
         assert running_values(RELOADABLE) == megabytes(16)
         run(HOME, "regentctl config export | sed s/16MB/32MB/ | regentctl config apply -")
         assert running_values(RELOADABLE) == megabytes(32)
+        assert {each["running"] for each in ctl("parameters")["parameters"][RELOADABLE].values()} == megabytes(32)
         Page("operate/configuration").paste("Rollback")
         assert running_values(RELOADABLE) == megabytes(16)
         assert (sql(sleeper), epoch_and_servers()) == (session, before)
@@ -93,13 +94,14 @@ def test_reloadable_parameter():
 
 
 def test_bad_values():
-    bad = {f"{RELOADABLE}x=1": f"{RELOADABLE}x", f"{RELOADABLE}=lots": RELOADABLE, "port=1": "managed by Regent"}
+    bad = {f"{RELOADABLE}x=1": f"{RELOADABLE}x", f"{RELOADABLE}=lots": RELOADABLE, "port=1": "managed by Regent", "a=\"'b'\"": "quotes"}
     if IS_POSTGRES:
         bad |= {"work_mem=8mb": "work_mem", "session_preload_libraries=absent": "absent", "max_connections=5": "max_connections"}
         bad |= {"shared_preload_libraries=auto_explain parameters.auto_explain.log_analyse=on": "log_analyse"}
     else:
         bad |= {"slow_query_log=maybe": "slow_query_log", "max_connections=9999999": "max_connections", "max_connectio=50": "io"}
         bad |= {"default_time_zone=Mars": "Mars", "general_log_file=/root/log": "/root/log"}
+        bad |= {"init_connect='SET NAMES utf8mb5'": "init_connect", "init_connect='SET sql_log_bin = 0'": "init_connect"}
     with pool("bad values"):
         for assignment, message in bad.items():
             refused(f"regentctl config set parameters.{assignment}", message)
@@ -146,6 +148,7 @@ def test_backups_notifications_rules_and_tokens(receiver):
         Page("security/audit").paste("Revoke a token")
         refused(f"{remote} parameters.{RELOADABLE}=21MB", "AccessDenied")
     assert epoch_and_servers() == before
+    assert "POST /sql: accepted" in execute(HOME, "regentctl audit").stdout
     assert "hunter2" not in json.dumps([ctl("config history"), ctl("audit"), ctl("list")])
     at_once("! grep -rlE 'hunter2|only-for-tests' /var/lib/regent/agent/{raft,journal} /var/log")
 
@@ -219,7 +222,7 @@ def test_member_down(receiver):
         run(HOME, f"regentctl config set backup.keep.days=9 'notifications.team.url={HOOK}-new'")
         refused(f"regentctl config set parameters.{RELOADABLE}=lots", RELOADABLE)
         refused("regentctl restart --yes", "m1 is not ready")
-        run(HOME, "regentctl restart --yes --force")
+        run(HOME, "regentctl restart --yes --force", "skipping m1…")
         boot("db1")
         wait_until_redundant()
     assert (running_values(RELOADABLE), running_values(AT_RESTART)) == (megabytes(24), {"120"})

@@ -10,6 +10,8 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::tables;
 
+const CELL_MAX: usize = 48;
+
 /// The reply to `GET /parameters`.
 #[derive(Default, Deserialize)]
 pub(crate) struct Report {
@@ -38,6 +40,12 @@ impl Drift {
     }
 }
 
+/// The JSON output has the whole value.
+fn cell(value: Option<&str>) -> String {
+    let text = value.unwrap_or("-");
+    text.char_indices().nth(CELL_MAX).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+}
+
 pub(crate) async fn run(client: &Client, output: Output) -> Result<(), Failure> {
     let reply: Value = client.to_database_member().await?.get("/parameters").await?;
     let report = Report::deserialize(&reply).map_err(|error| Failure::Refused(error.to_string()))?;
@@ -46,8 +54,13 @@ pub(crate) async fn run(client: &Client, output: Output) -> Result<(), Failure> 
         let mut groups = BTreeMap::<&Parameter, Vec<&str>>::new();
         by_member.iter().for_each(|(member, parameter)| groups.entry(parameter).or_default().push(member));
         rows.extend(groups.iter().map(|(parameter, members)| {
-            let cell = |value: &Option<String>| value.clone().unwrap_or_else(|| "-".to_owned());
-            [name.clone(), cell(&parameter.desired), cell(&parameter.running), cell(&parameter.source), members.join(", ")]
+            [
+                name.clone(),
+                cell(parameter.desired.as_deref()),
+                cell(parameter.running.as_deref()),
+                cell(parameter.source.as_deref()),
+                members.join(", "),
+            ]
         }));
     }
     let warnings: String = report.drift.iter().map(|drift| format!("warning: {}\n", drift.text())).collect();

@@ -187,7 +187,7 @@ impl Request {
     fn summary(&self) -> String {
         let result = match self.status {
             Some(200..=299) if self.is_dry_run() => "dry run, nothing changed".to_owned(),
-            Some(200..=299) => "accepted".to_owned(),
+            Some(101 | 200..=299) => "accepted".to_owned(),
             None | Some(504) => "outcome unknown".to_owned(),
             Some(status) => format!("refused ({status}): {}", self.error),
         };

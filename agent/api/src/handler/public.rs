@@ -22,8 +22,7 @@ use crate::{config, patroni};
 
 pub(super) const PATHS: [&str; 8] = ["/patroni", "/cluster", "/history", "/config", "/metrics", "/backups", "/restore", "/site"];
 
-const NO_BACKUPS: &str =
-    "this member takes no backups: its configuration has no `backup` section, or `regent archive` is not running on it";
+const NO_BACKUPS: &str = "this member takes no backups: `backup.store` is not set, or `regent archive` is not running on it";
 /// The time limit for authentication, after which the caller counts as anonymous. This keeps the status readable while the disk
 /// with the token files hangs.
 const TOKEN_TIMEOUT: Duration = Duration::from_millis(500);

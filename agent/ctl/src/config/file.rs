@@ -45,7 +45,10 @@ pub(super) fn request(path: &Path) -> Result<Value, Failure> {
 fn parse(text: &str) -> Result<Value, String> {
     // The rest of the parser's message quotes the file, which may hold secrets.
     let first_line = |error: serde_saphyr::Error| {
-        error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()
+        let text = error.to_string();
+        let line = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
+        let cause = line.split(", set DuplicateKeyPolicy").next().unwrap_or(line);
+        format!("{cause}. Write YAML such as `parameters: {{work_mem: 16MB, search_path: 'app, public'}}`")
     };
     let Document { parameters, client_rules, client_maps, backup, notifications } =
         serde_saphyr::from_str(text).map_err(first_line)?;

@@ -39,7 +39,11 @@ fn diff(Change { key, old, new, .. }: &Change) -> String {
     let [old, new] = [old, new].map(|text| text.iter().flat_map(|text| text.lines()).collect::<Vec<_>>());
     let removed = old.iter().filter(|line| !new.contains(line)).map(|line| format!("- {line}\n"));
     let kept = new.iter().map(|line| format!("{} {line}\n", if old.contains(line) { ' ' } else { '+' }));
-    format!("{key}:\n{}", removed.chain(kept).collect::<String>())
+    let is_remote = |line: &&str| line.trim_start().starts_with("host");
+    let lacks_local =
+        key == "client_rules" && new.iter().any(is_remote) && !new.iter().any(|line| line.trim_start().starts_with("local"));
+    let warning = lacks_local.then(|| "warning: `regentctl sql` needs a rule such as `local all postgres md5`\n".to_owned());
+    format!("{key}:\n{}", removed.chain(kept).chain(warning).collect::<String>())
 }
 
 pub(super) fn history<'a>(revisions: impl Iterator<Item = &'a Revision>) -> String {

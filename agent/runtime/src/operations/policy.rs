@@ -41,6 +41,9 @@ pub(super) fn check(engine: EngineKind, key: &str, value: &str) -> Result<(), St
     match key.split_once('.').unwrap_or((key, "")) {
         ("parameters", name) => {
             require(!value.contains(char::is_control), "the value must be one line")?;
+            let is_quoted = value.strip_prefix('\'').is_some_and(|rest| rest.ends_with('\''));
+            require(!is_quoted, "remove the quotes, which would become part of the value")?;
+            require(name != "time_zone" || engine == EngineKind::Postgres, "the parameter's name is default_time_zone")?;
             server_settings::check(engine, name).map_err(|error| error.to_string())?;
             server_settings::check_init_sql(engine, name, value).map_err(|error| error.to_string())?;
             let name = server_settings::variable_name(name);

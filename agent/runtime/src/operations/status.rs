@@ -103,8 +103,9 @@ impl MemberStatus {
             Some(_) => "failed",
             None => "applied",
         };
-        let overridden: Vec<&String> = status.overridden.iter().filter(|name| names.contains(name.as_str())).collect();
-        json!({ "name": self.name, "state": state, "error": status.problem, "pending_restart": status.pending, "overridden": overridden })
+        let [pending, overridden]: [Vec<&String>; 2] =
+            [&status.pending, &status.overridden].map(|all| all.iter().filter(|name| names.contains(name.as_str())).collect());
+        json!({ "name": self.name, "state": state, "error": status.problem, "pending_restart": pending, "overridden": overridden })
     }
 }
 

@@ -8,7 +8,7 @@ use crate::doctor::report::{ok, skipped, unknown, warning};
 use crate::parameters::Drift;
 
 const REMEDY_PERSISTED: &str = "Set it for all members with `regentctl config set parameters.NAME=VALUE`. Then remove it on that \
-    member with `ALTER SYSTEM RESET` or `RESET PERSIST`.";
+    member with `ALTER SYSTEM RESET` and `SELECT pg_reload_conf()`, or with `RESET PERSIST`.";
 
 pub(super) fn check_drift(facts: &Facts, _: &ClusterView) -> Verdicts {
     let report = match &facts.parameters {

@@ -60,6 +60,8 @@ pub(in crate::operations) async fn run(shared: &Arc<Shared>, request: RestartReq
     let mut restart = RollingRestart::default();
     (restart.version, restart.id, restart.running) = (last.version + 1, last.id + 1, !request.dry_run && !queue.is_empty());
     (restart.participants, restart.queue) = (ready(&members).map(|(member, _)| member.id).collect(), queue);
+    let skipped = members.iter().filter(|member| !restart.participants.contains(&member.id));
+    restart.log = skipped.map(|member| format!("skipping {}, which is not ready", member.name)).collect();
     let mut reply = describe(&restart);
     reply["plan"] = selected.iter().map(|(member, status)| describe_member(&state, member, status)).collect();
     if restart.running {
