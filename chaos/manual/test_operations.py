@@ -200,6 +200,7 @@ def test_pg_cron_and_alter_system():
     sql("ALTER SYSTEM SET temp_buffers = '9MB'", "m3")
     sql("CREATE UNLOGGED TABLE cache AS SELECT 1")
     refused("regentctl restart --yes", "app.public.cache")
+    run(HOME, "regentctl stop --dry-run", "warning: …app.public.cache…")
     sql("ALTER TABLE cache SET LOGGED")
     sql("CREATE SUBSCRIPTION feed CONNECTION '' PUBLICATION feed WITH (connect = false, slot_name = NONE)")
     with pool("preload library"):

@@ -86,7 +86,7 @@ impl Handler {
         }
         let (methods, private): (_, &[Method]) = match path {
             "/config" => ("GET, HEAD, PATCH, PUT", &[Method::PATCH, Method::PUT]),
-            "/parameters" => ("GET", &[Method::GET]),
+            "/parameters" | "/unlogged-tables" => ("GET", &[Method::GET]),
             "/journal" | "/configuration" | "/restart" => ("GET, POST", &[Method::GET, Method::POST]),
             "/log-level" => ("PUT", &[Method::PUT]),
             "/backups" | "/restore" => ("GET, HEAD, POST", &[Method::POST]),

@@ -50,6 +50,11 @@ struct Summary {
 pub(crate) async fn stop(client: &Client, options: &Options, yes: bool, output: Output) -> Result<(), Failure> {
     client.send_change(Method::POST, "/stop", &json!({ "dry_run": true })).await?;
     let view = client.cluster_after_election().await?;
+    if let Some(tables) = unlogged_tables(client, &view).await {
+        terminal::note(&format!(
+            "warning: a stop empties the unlogged tables {tables}. ALTER TABLE … SET LOGGED keeps their rows"
+        ));
+    }
     if options.dry_run {
         let plan = format!("would close all client sessions and shut down {}", names(reachable_members(&view)));
         return Summary { dry_run: true, ..Summary::of(&view, if view.stopped { "already stopped" } else { &plan }) }
@@ -77,6 +82,12 @@ pub(crate) async fn stop(client: &Client, options: &Options, yes: bool, output: 
             "the cluster is stopped, but its last commit is not archived: {error}. Repeat `regentctl stop` to check again"
         )))
     })
+}
+
+/// The unlogged tables that have rows. A failed check must not prevent a stop.
+async fn unlogged_tables(client: &Client, view: &ClusterView) -> Option<String> {
+    let (_, body) = client.forward(&primary(view)?.api_address, &Method::GET, "/unlogged-tables", None).await.ok()?;
+    Some(serde_json::from_value::<Vec<String>>(body).ok()?.join(", ")).filter(|names| !names.is_empty())
 }
 
 pub(crate) async fn start(client: &Client, options: &Options, output: Output) -> Result<(), Failure> {

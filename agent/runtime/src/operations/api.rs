@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use super::{change, drift, peer, policy, restart, status};
 use crate::shared::Shared;
 
-const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests run on the thread that renews the lease, so only a few run at once.
 const REQUESTS_MAX: usize = 4;
 
@@ -108,7 +108,7 @@ impl OperationsApi {
 
     async fn kill(&self, body: &Value) -> Result<Value, ActError> {
         let id = body["session"].as_u64().ok_or_else(|| ActError::Invalid("`session` must be a session's number".to_owned()))?;
-        match self.administration()?.kill_session(id, KILL_TIMEOUT).await {
+        match self.administration()?.kill_session(id, SQL_TIMEOUT).await {
             Ok(true) => Ok(json!({ "killed": id, "member": self.shared.name_of(self.shared.me) })),
             Ok(false) => Err(ActError::Invalid(format!("{} has no client session {id}", self.shared.name_of(self.shared.me)))),
             Err(error) => Err(ActError::Conflict(error.to_string())),
@@ -129,6 +129,11 @@ impl regent_api::Operations for OperationsApi {
         match path {
             "/configuration" => Ok(self.with_configuration(describe_configuration)),
             "/restart" => Ok(restart::describe(&shared.state().operations.restart)),
+            "/unlogged-tables" => {
+                let _permit = self.permits[0].acquire().await;
+                let tables = self.administration()?.unlogged_tables(SQL_TIMEOUT).await;
+                Ok(json!(tables.map_err(|error| ActError::Conflict(error.to_string()))?))
+            }
             _ => {
                 let report = async move {
                     let presence = peer::presence(&shared).await;
