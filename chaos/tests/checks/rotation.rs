@@ -9,7 +9,8 @@ use std::sync::LazyLock;
 use regent_chaos::scenario::plan::{plan, total_seconds};
 use regent_chaos::scenario::table::{self, Case, Table};
 
-const SEEDS: u64 = 6000;
+/// With fewer, chance alone puts one of the long scenarios below its share.
+const SEEDS: u64 = 12_000;
 
 /// Executable scripts that have no row in `scenarios.yaml`. They provision, measure, or are a step of a scenario or of `make
 /// test-kube`.
