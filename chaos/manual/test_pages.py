@@ -140,9 +140,15 @@ def test_pitr(before_damage: dict[str, str]) -> None:
 def test_major_upgrade(backups: None) -> None:
     page = Page("operate/major-upgrades")
     run("db1", "regentctl config set failover.max_lag=777; regentctl config set parameters.temp_buffers=9MB")
+    for host in ("db1", "db2", "db3"):
+        run(host, "install -d -o postgres -m 700 /srv/old /srv/new")
+    for statement in ("CREATE TABLESPACE fast LOCATION '/srv/old'", "ALTER TABLE orders SET TABLESPACE fast"):
+        run("db1", f'regentctl sql -c "{statement}" -- app')
     for ending, rows in (("Rollback", ORDERS), ("Confirm the upgrade", [*ORDERS, 1001])):
         promote_m1()
-        printed = page.paste("Rehearse", "Stop the cluster", "Upgrade the primary")
+        page.paste("Rehearse", "Stop the cluster")
+        mapping = "" if ending == "Rollback" else " --tablespace-mapping /srv/old=/srv/new"
+        printed = page.paste("Upgrade the primary", values={"/18/bin": f"/18/bin{mapping}"})
         follow = re.findall(r"--follow \d+", printed)[0]
         page.paste("Prepare the replicas", "Start the new version", "Check", values={"--follow 7": follow})
         assert [orders(member, 5432) for member in (1, 2, 3)] == [ORDERS] * 3
@@ -152,6 +158,7 @@ def test_major_upgrade(backups: None) -> None:
         Page("backup/backups").paste("Check")
         page.paste(ending)
         assert orders() == rows
+    run("db3", "ls /srv/new", "PG_18_…")
     page.assert_all_executed()
 
 

@@ -14,7 +14,7 @@ mod plan;
 mod replay;
 mod rollback;
 pub mod snapshot;
-mod tablespace_mapping;
+pub(crate) mod tablespace_mapping;
 mod target;
 mod temporary;
 mod time;

@@ -9,6 +9,7 @@
 
 mod incremental_copy;
 mod online;
+mod tablespaces;
 mod workspace;
 
 use std::path::PathBuf;
@@ -27,6 +28,7 @@ use regent_sys::fs;
 use workspace::Workspace;
 
 use crate::postgres_binaries::BinaryDirs;
+use crate::restore::tablespace_mapping::Mapping;
 use crate::restore::{BEFORE_SUFFIX, RollbackData, check_all_stopped, check_stopped};
 
 // Arguments of `regent upgrade`.
@@ -40,6 +42,9 @@ pub struct Args {
     /// Test the upgrade on a copy while the cluster keeps serving. Report incompatibilities and the time needed.
     #[arg(long, requires = "to")]
     rehearse: bool,
+    /// Upgrade the tablespace from OLDDIR into the empty NEWDIR instead of the data directory. May be repeated.
+    #[arg(long, value_name = "OLDDIR=NEWDIR", conflicts_with_all = ["rehearse", "follow", "done", "undo"])]
+    tablespace_mapping: Vec<Mapping>,
 }
 
 #[derive(clap::Args)]
@@ -73,7 +78,11 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             UpgradeAction { to: Some(dir), .. } => {
                 let binaries = BinaryDirs::find(&config, dir)?;
                 let me = own_id(&config)?;
-                if args.rehearse { rehearse(&config, me, &binaries).await } else { upgrade(&config, me, &binaries).await }
+                if args.rehearse {
+                    rehearse(&config, me, &binaries).await
+                } else {
+                    upgrade(&config, me, &binaries, &args.tablespace_mapping).await
+                }
             }
             UpgradeAction { follow: Some(epoch), .. } => set_aside_data(&config, *epoch).await,
             UpgradeAction { done: confirm, .. } => crate::restore::confirm_or_undo(&config, *confirm).await,
@@ -103,7 +112,7 @@ async fn rehearse(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyho
     Ok(())
 }
 
-async fn upgrade(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow::Result<()> {
+async fn upgrade(config: &Config, me: MemberId, binaries: &BinaryDirs, mappings: &[Mapping]) -> anyhow::Result<()> {
     ensure!(
         config.is_bootstrap_member(),
         Reason::WrongMember.tag(format!(
@@ -124,14 +133,8 @@ async fn upgrade(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow
         .await
         .with_context(|| Reason::StillRunning.tag("stop Regent on this member first"))?;
     let started = Instant::now();
-    let result = async {
-        workspace.copy_stopped_server()?;
-        workspace.upgrade(false).await
-    };
-    if let Err(error) = result.await {
-        workspace.clear()?;
-        return Err(error.context("the data are unchanged"));
-    }
+    let result = workspace.upgrade_stopped_server(mappings).await.context("the data are unchanged");
+    let notes = result.or_else(|error| workspace.clear().and(Err(error)))?;
     rollback.set_aside()?;
     if let Err(error) = workspace.move_result_to(workspace.data()) {
         rollback.roll_back()?;
@@ -144,6 +147,7 @@ async fn upgrade(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow
         started.elapsed().as_secs_f64(),
         with_suffix(workspace.data(), BEFORE_SUFFIX).display()
     );
+    notes.iter().for_each(|note| println!("note: {note}"));
     println!("1. On all members, in the configuration file: supervisor.command: [{}]", binaries.new.join("postgres").display());
     println!(
         "   Under systemd, also run `systemctl edit regent-supervisor` and set Environment=SERVER={}",

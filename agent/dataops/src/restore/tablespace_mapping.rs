@@ -1,4 +1,4 @@
-//! `--tablespace-mapping`: moves restored tablespaces out of the data directory.
+//! `--tablespace-mapping`: moves restored or upgraded tablespaces out of the data directory.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use regent_sys::fs;
 
 /// The original location of a tablespace, and its new one.
 #[derive(Clone, Debug)]
-pub(super) struct Mapping {
+pub(crate) struct Mapping {
     old: PathBuf,
     new: PathBuf,
 }
@@ -27,7 +27,7 @@ impl FromStr for Mapping {
 }
 
 /// Refuses a new location that is not an empty directory, and a location that two mappings name.
-pub(super) fn check(mappings: &[Mapping]) -> anyhow::Result<()> {
+pub(crate) fn check(mappings: &[Mapping]) -> anyhow::Result<()> {
     for (index, Mapping { old, new }) in mappings.iter().enumerate() {
         let is_empty = fs::read_dir(new).is_ok_and(|all| all.flatten().all(|entry| entry.file_name() == "lost+found"));
         ensure!(is_empty, "--tablespace-mapping: {} must be an empty directory", new.display());
@@ -38,7 +38,7 @@ pub(super) fn check(mappings: &[Mapping]) -> anyhow::Result<()> {
 }
 
 /// Refuses an old location that appears in neither the base backup nor the WAL in `data`.
-pub(super) fn check_old_locations(data: &Path, mappings: &[Mapping]) -> anyhow::Result<()> {
+pub(crate) fn check_old_locations(data: &Path, mappings: &[Mapping]) -> anyhow::Result<()> {
     if !mappings.is_empty() {
         regent_node::server::temporary::redirect_wal(data)?;
     }
@@ -46,7 +46,7 @@ pub(super) fn check_old_locations(data: &Path, mappings: &[Mapping]) -> anyhow::
     for Mapping { old, .. } in mappings {
         ensure!(
             known.contains(old),
-            "--tablespace-mapping: the backup has no tablespace in {}, only in {known:?}",
+            "--tablespace-mapping: the database has no tablespace in {}, only in {known:?}",
             old.display()
         );
     }
@@ -54,7 +54,7 @@ pub(super) fn check_old_locations(data: &Path, mappings: &[Mapping]) -> anyhow::
 }
 
 /// Moves the mapped tablespaces of a stopped server. Returns a note on each tablespace's location.
-pub(super) fn apply(config: &Config, data: &Path, mappings: &[Mapping]) -> anyhow::Result<Vec<String>> {
+pub(crate) fn apply(config: &Config, data: &Path, mappings: &[Mapping]) -> anyhow::Result<Vec<String>> {
     check(mappings)?;
     let mut notes = Vec::new();
     for (oid, old) in original_locations(data)? {

@@ -36,6 +36,7 @@ pub(crate) async fn run_step(config: &Config, step: UpgradeStep, dry_run: bool) 
     }
     restore::check_preconditions(config)?;
     workspace.check_dirs_free()?;
+    super::tablespaces::require_none(workspace.data())?;
     if !dry_run {
         // Free the space that an interrupted run may still use.
         restore::discard(config, me).await?;

@@ -15,7 +15,9 @@ use regent_sys::file::with_suffix;
 use regent_sys::fs;
 
 use super::incremental_copy::sync_dir;
+use super::tablespaces;
 use crate::postgres_binaries::BinaryDirs;
+use crate::restore::tablespace_mapping::{self, Mapping};
 use crate::server_cache::with_small_cache;
 
 const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -94,7 +96,6 @@ impl<'a> Workspace<'a> {
     }
 
     pub(super) async fn copy_running_server(&self) -> anyhow::Result<()> {
-        self.check_no_tablespaces()?;
         let port = self.config.database.as_ref().context("no database")?.port;
         let server = TemporaryServer::open(&self.config, self.me, &self.old_copy_dir, "o").await?;
         let ops = server.engine().temporary_server_ops().context("this engine does not support copies")?;
@@ -106,8 +107,7 @@ impl<'a> Workspace<'a> {
     }
 
     /// Copies the stopped server's data directory, with reflinks where the file system supports them.
-    pub(super) fn copy_stopped_server(&self) -> anyhow::Result<()> {
-        self.check_no_tablespaces()?;
+    fn copy_stopped_server(&self) -> anyhow::Result<()> {
         println!("copying the data …");
         // Create the directory here, because `cp` runs as the server's user, who may not be able to write to the parent.
         let owner = fs::metadata(fs::pin(&self.data_dir)?)?;
@@ -119,12 +119,11 @@ impl<'a> Workspace<'a> {
             fs::remove_file(&log)?;
             copy(&self.config, &[&self.data_dir.join("pg_wal/.")], &log)?;
         }
-        Ok(())
+        tablespaces::copy_inside(&self.config, &self.data_dir, &self.old_copy_dir).context("cannot copy a tablespace")
     }
 
     /// Copies a running server's changed files in rounds, while the rounds keep getting shorter. The copy is still inconsistent.
     pub(super) fn precopy(&self) -> anyhow::Result<()> {
-        self.check_no_tablespaces()?;
         println!("copying the data …");
         let (marker, mut previous) = (with_suffix(&self.old_copy_dir, ROUND_MARKER), Duration::MAX);
         loop {
@@ -148,7 +147,7 @@ impl<'a> Workspace<'a> {
 
     /// Copies the remaining changes after the server has stopped, which makes the copy consistent.
     pub(super) fn finish_copy(&self) -> anyhow::Result<()> {
-        self.check_no_tablespaces()?;
+        tablespaces::require_none(&self.data_dir)?;
         let marker = with_suffix(&self.old_copy_dir, ROUND_MARKER);
         // Reject a copy from before a reboot: it was never fsynced, so its files may have the right size but no contents.
         let is_same_boot = fs::read_to_string(&marker).is_ok_and(|text| text == regent_node::boot::id().to_string());
@@ -168,13 +167,6 @@ impl<'a> Workspace<'a> {
         Ok(took)
     }
 
-    /// Refuses tablespaces, because their symlinks would lead the copy's server to the original data.
-    fn check_no_tablespaces(&self) -> anyhow::Result<()> {
-        let count = fs::read_dir(self.data_dir.join("pg_tblspc"))?.count();
-        ensure!(count == 0, "there are tablespaces, which the copy would share with the old data: dump and load it");
-        Ok(())
-    }
-
     /// Waits until the temporary servers of an earlier process have exited.
     pub(super) async fn await_stale_servers(&self) -> anyhow::Result<()> {
         await_stale_servers(&self.config, self.me, &self.data_dir).await
@@ -191,6 +183,7 @@ impl<'a> Workspace<'a> {
         server.stop().await?;
         upgrader(&server)?.allow_trust_auth(server.host()).await?;
         server.close().await?;
+        tablespaces::link_for_pg_upgrade(&self.old_copy_dir)?;
         let mut config = self.config.clone();
         let binary = self.binaries.new.join("postgres").display().to_string();
         for first in config.supervisor.iter_mut().flat_map(|supervisor| supervisor.command.first_mut()) {
@@ -204,6 +197,7 @@ impl<'a> Workspace<'a> {
             .await
             .with_context(|| self.pg_upgrade_reports())?;
         self.copy_user_files()?;
+        tablespaces::move_into(&self.upgraded_dir, &self.old_copy_dir)?;
         server.start_with_all_settings().await.context("the new version does not start with the present settings")?;
         if let Some(old_timeline) = old_timeline {
             // Skip ahead, so that the upgraded data never reuses a timeline ID of the old data.
@@ -272,6 +266,15 @@ impl<'a> Workspace<'a> {
         copy(&self.config, &all, &self.upgraded_dir)
     }
 
+    /// Copies and upgrades a stopped server's data. Returns a note on each tablespace's new location.
+    pub(super) async fn upgrade_stopped_server(&self, mappings: &[Mapping]) -> anyhow::Result<Vec<String>> {
+        tablespace_mapping::check(mappings)?;
+        self.copy_stopped_server()?;
+        tablespace_mapping::check_old_locations(&self.old_copy_dir, mappings)?;
+        self.upgrade(false).await?;
+        tablespace_mapping::apply(&self.config, &self.upgraded_dir, mappings)
+    }
+
     pub(super) fn move_result_to(&self, path: &Path) -> anyhow::Result<()> {
         fs::rename(&self.upgraded_dir, path).with_context(|| format!("cannot rename {}", self.upgraded_dir.display()))
     }
@@ -322,7 +325,7 @@ fn upgrader(server: &TemporaryServer) -> anyhow::Result<&dyn MajorUpgrade> {
 }
 
 /// Copies with `cp` as the server's user. Preserves owners, modes and times.
-fn copy(config: &Config, from: &[&Path], to: &Path) -> anyhow::Result<()> {
+pub(super) fn copy(config: &Config, from: &[&Path], to: &Path) -> anyhow::Result<()> {
     if from.is_empty() {
         return Ok(());
     }

@@ -31,7 +31,8 @@ const INITDB_PROPERTIES: &str = "\
     coalesce(to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale') AS locale, to_jsonb(d) ->> 'daticurules' AS rules, \
     current_setting('data_checksums') AS checksums, \
     (SELECT (setting::bigint >> 20)::text FROM pg_settings WHERE name = 'wal_segment_size') AS segment, \
-    (SELECT count(*) FROM pg_tablespace WHERE oid > 16383)::text AS spaces FROM pg_database d WHERE datname = 'template0'";
+    (SELECT count(*) FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%')::text AS spaces \
+    FROM pg_database d WHERE datname = 'template0'";
 
 /// Removes a column option that only version 17.12 knows, and that `pg_upgrade` would pass to the new version.
 const DROP_ATTVER_OPTION_SQL: &str = "\
@@ -63,9 +64,7 @@ impl MajorUpgrade for Postgres {
         session.run("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active").await?;
         let row = session.row(INITDB_PROPERTIES).await?;
         if row.text("spaces") != "0" {
-            return Err(session
-                .call()
-                .error(Fault::Refused, "there are tablespaces, which the copy would share with the old data: dump and load it"));
+            return Err(session.call().error(Fault::Refused, "the copy shares a tablespace with the old data"));
         }
         let mut initdb = vec![
             format!("--encoding={}", row.text("encoding")),
