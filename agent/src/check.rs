@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context as _, anyhow, ensure};
 use regent_core::{EngineKind, MemberId, Reason};
@@ -13,26 +13,16 @@ use regent_node::server::local_check::LocalCheck;
 use regent_node::setup;
 use regent_sys::fs;
 
-#[derive(clap::Args)]
-pub(crate) struct Args {
-    /// Validate this configuration file.
-    #[arg(long)]
-    config: PathBuf,
-    /// Only read the files of this service. The command passes this flag to itself, as that service's user.
-    #[arg(long, hide = true, value_parser = ["agent", "archiver"])]
-    service: Option<String>,
-}
-
-pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let config = Config::load_for_backups(&args.config)?;
-    match args.service.as_deref() {
+pub(crate) fn run(path: &Path, service: Option<&str>) -> anyhow::Result<()> {
+    let config = Config::load_for_backups(path)?;
+    match service {
         Some("agent") => return check_agent(&config),
         Some(_) => return check_archiver(&config),
         None => check_agent(&config).and_then(|()| check_archiver(&config))?,
     }
-    check_as_service_users(&config, &args.config)?;
+    check_as_service_users(&config, path)?;
     let warnings = check_server(&config)?;
-    println!("{}: good; member {} of {} ({})", args.config.display(), config.member.name, config.cluster, config.engine);
+    println!("{}: good; member {} of {} ({})", path.display(), config.member.name, config.cluster, config.engine);
     warnings.iter().for_each(|warning| println!("warning: {warning}"));
     print_advice(&config)
 }

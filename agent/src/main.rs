@@ -87,7 +87,14 @@ enum Command {
   regent certs --dir tls --cluster shop --member 1=db1 --member 2=db2 --member 3=db3")]
     Certs(CertsArgs),
     /// Validate a configuration file without changing anything. The database server's binary checks the parameters.
-    Check(check::Args),
+    Check {
+        /// Validate this configuration file.
+        #[arg(long)]
+        config: PathBuf,
+        /// Only read the files of this service. The command passes this flag to itself, as that service's user.
+        #[arg(long, hide = true, value_parser = ["agent", "archiver"])]
+        service: Option<String>,
+    },
     /// Take a base backup of this member's database now.
     Backup(backup::Args),
     /// Restore the newest backup into a temporary copy, test it, and record the result. Runs on any machine with the server binaries.
@@ -256,7 +263,7 @@ impl Command {
             Self::Agent(_) | Self::Run(_) | Self::Restart | Self::Reload(_) => Reason::AgentFailed,
             Self::Supervise(_) => Reason::SupervisorFailed,
             Self::Proxy(_) => Reason::ProxyFailed,
-            Self::Check(_) => Reason::ConfigInvalid,
+            Self::Check { .. } => Reason::ConfigInvalid,
             Self::Archive(_) | Self::Backup(_) | Self::Dump(_) | Self::Repository(_) | Self::Journal(_) | Self::Dispose(_) => {
                 Reason::BackupFailed
             }
@@ -315,7 +322,7 @@ fn main() -> ExitCode {
         Command::JoinService(args) => regent_setup::join_service::run(&args),
         Command::Archive(args) => archiver::run(&args),
         Command::Certs(args) => create_certs(&args),
-        Command::Check(args) => check::run(&args),
+        Command::Check { config, service } => check::run(&config, service.as_deref()),
         Command::Backup(args) => backup::run(&args),
         Command::Dump(args) => dump::run(&args),
         Command::Repository(args) => repository::run(&args),

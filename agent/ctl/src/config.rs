@@ -37,8 +37,11 @@ pub(crate) enum ConfigCommand {
         /// Take a value from a file, or from standard input with `-`. Use this for secrets.
         #[arg(long, value_name = "NAME=FILE")]
         from_file: Vec<String>,
+        /// Validate and show the changes without applying them.
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
-        options: ChangeOptions,
+        host: HostAccess,
     },
     /// Remove keys or whole sections, so that each host's files or the defaults apply again.
     #[command(after_help = "Examples:
@@ -91,11 +94,11 @@ fn is_configuration(assignment: &str) -> bool {
 }
 
 pub(crate) async fn run(client: &Client, command: ConfigCommand, output: Output) -> Result<(), Failure> {
-    if let ConfigCommand::Set { assignments, from_file, options } = &command
+    if let ConfigCommand::Set { assignments, from_file, dry_run, .. } = &command
         && from_file.is_empty()
         && !assignments.iter().any(|assignment| is_configuration(assignment))
     {
-        return settings::set(client, assignments, options.dry_run, output).await;
+        return settings::set(client, assignments, *dry_run, output).await;
     }
     let connect = || client.to_database_member();
     let (mut body, options) = match command {
@@ -108,8 +111,8 @@ pub(crate) async fn run(client: &Client, command: ConfigCommand, output: Output)
             let history = read(&connect().await?).await?.history;
             return crate::print(output, &history, || outcome::history(history.iter()));
         }
-        ConfigCommand::Set { assignments, from_file, options } => {
-            (json!({ "set": parse_assignments(&assignments, &from_file)? }), options)
+        ConfigCommand::Set { assignments, from_file, dry_run, host } => {
+            (json!({ "set": parse_assignments(&assignments, &from_file)? }), ChangeOptions { dry_run, host })
         }
         ConfigCommand::Unset { keys, options } => (unset(&read(&connect().await?).await?, &keys)?, options),
         ConfigCommand::Apply { file, options } => (file::request(&file)?, options),
