@@ -8,6 +8,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +23,7 @@ HOSTS = ("db1", "db2", "db3")
 HOME = "db2"
 
 
-def ctl(arguments: str) -> Any:
+def ctl(arguments: str) -> Any:  # noqa: ANN401 (a JSON object or list)
     result = execute(HOME, f"regentctl --output json {arguments} 2>errors || {{ cat errors; false; }}")
     if result.returncode != 0:
         raise commands.Failed(result.stdout)
@@ -115,7 +116,7 @@ def pool(task: str, *, may_fail: bool = False) -> Iterator[None]:
             process.kill()
         ended = requests()
     committed, errors = [r for r in ended if r[3] == "committed"], [r[3] for r in ended if r[3] != "committed"]
-    gap = max(int(later[2]) - int(earlier[2]) for earlier, later in zip(committed, committed[1:], strict=False))
+    gap = max(int(later[2]) - int(earlier[2]) for earlier, later in pairwise(committed))
     step(f"{task}: {len(committed)} commits, {len(errors)} errors, longest gap {gap / 1000:.1f} s")
     assert {r[1] for r in committed} <= set(sql("SELECT id FROM regent_apps").split())
     assert may_fail or not errors, errors

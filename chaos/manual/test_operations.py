@@ -94,7 +94,12 @@ def test_reloadable_parameter():
 
 
 def test_bad_values():
-    bad = {f"{RELOADABLE}x=1": f"{RELOADABLE}x", f"{RELOADABLE}=lots": RELOADABLE, "port=1": "managed by Regent", "a=\"'b'\"": "quotes"}
+    bad = {
+        f"{RELOADABLE}x=1": f"{RELOADABLE}x",
+        f"{RELOADABLE}=lots": RELOADABLE,
+        "port=1": "managed by Regent",
+        "a=\"'b'\"": "quotes",
+    }
     if IS_POSTGRES:
         bad |= {"work_mem=8mb": "work_mem", "session_preload_libraries=absent": "absent", "max_connections=5": "max_connections"}
         bad |= {"shared_preload_libraries=auto_explain parameters.auto_explain.log_analyse=on": "log_analyse"}

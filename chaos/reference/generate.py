@@ -27,7 +27,9 @@ class Key(NamedTuple):
     default: str
 
 
-def commands(binaries: Path, words: list[str], first_use: dict[str, str], inherited: frozenset[str] = frozenset()) -> Iterator[str]:
+def commands(
+    binaries: Path, words: list[str], first_use: dict[str, str], inherited: frozenset[str] = frozenset()
+) -> Iterator[str]:
     """Yields a section for a command and each subcommand, without the options that an earlier section explains."""
     output = re.sub(r" +\n", "\n", read_help(binaries, words))
     own = OPTION.sub(lambda option: "" if option["long"] in inherited else option[0], output)
