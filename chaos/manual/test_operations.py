@@ -200,7 +200,7 @@ def test_value_that_fails_at_startup_is_rolled_back():
     assert (ctl("config export"), ctl("list")["epoch"]) == before
 
 
-@pytest.mark.skipif(not IS_POSTGRES, reason="an extension and statements of PostgreSQL")
+@pytest.mark.engines("postgres")
 def test_pg_cron_and_alter_system():
     sql("ALTER SYSTEM SET temp_buffers = '9MB'", "m3")
     sql("CREATE UNLOGGED TABLE cache AS SELECT 1")
