@@ -4,7 +4,6 @@
 //! [`LINKED_DIR`] while it runs.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
@@ -13,7 +12,7 @@ use regent_node::server::temporary::record_tablespaces;
 use regent_supervisor::external_dirs::original_locations;
 use regent_sys::fs;
 
-use super::workspace::copy;
+use super::workspace::{copy, create_dir_like};
 
 /// Inside the copy of the old data, where the sandbox lets `pg_upgrade` write.
 const LINKED_DIR: &str = "regent_upgrade_tablespaces";
@@ -31,12 +30,6 @@ fn version_dir(tablespace: &Path, data: &Path) -> anyhow::Result<PathBuf> {
     let found: Vec<_> = entries.flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix)).collect();
     ensure!(found.len() == 1, "the tablespace {} must have exactly one directory {prefix}*", tablespace.display());
     Ok(tablespace.join(found[0].file_name()))
-}
-
-fn create_dir_like(dir: &Path, model: &Path) -> std::io::Result<()> {
-    let owner = fs::metadata(fs::pin(model)?)?;
-    fs::create_dir_with_mode(dir, 0o700)?;
-    fs::lchown(dir, Some(owner.uid()), Some(owner.gid()))
 }
 
 /// The incremental copy of an online upgrade does not include tablespaces.

@@ -110,9 +110,7 @@ impl<'a> Workspace<'a> {
     fn copy_stopped_server(&self) -> anyhow::Result<()> {
         println!("copying the data …");
         // Create the directory here, because `cp` runs as the server's user, who may not be able to write to the parent.
-        let owner = fs::metadata(fs::pin(&self.data_dir)?)?;
-        fs::create_dir_with_mode(&self.old_copy_dir, 0o700)?;
-        fs::chown(&self.old_copy_dir, Some(owner.uid()), Some(owner.gid()))?;
+        create_dir_like(&self.old_copy_dir, &self.data_dir)?;
         copy(&self.config, &[&self.data_dir.join(".")], &self.old_copy_dir)?;
         let log = self.old_copy_dir.join("pg_wal");
         if log.is_symlink() {
@@ -322,6 +320,13 @@ pub(super) fn clear(data: &Path) -> anyhow::Result<()> {
 
 fn upgrader(server: &TemporaryServer) -> anyhow::Result<&dyn MajorUpgrade> {
     server.engine().major_upgrade().context("this engine needs no upgrade of its data")
+}
+
+/// Creates a private directory with the owner of `model`.
+pub(super) fn create_dir_like(dir: &Path, model: &Path) -> std::io::Result<()> {
+    let owner = fs::metadata(fs::pin(model)?)?;
+    fs::create_dir_with_mode(dir, 0o700)?;
+    fs::lchown(dir, Some(owner.uid()), Some(owner.gid()))
 }
 
 /// Copies with `cp` as the server's user. Preserves owners, modes and times.
