@@ -58,6 +58,7 @@ mod receiver;
 mod reload;
 mod review;
 mod rewind;
+mod run_state;
 pub(crate) mod session;
 mod settings;
 mod stalled_standby;
@@ -72,7 +73,6 @@ mod user_accounts;
 mod user_code;
 mod wal;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -81,16 +81,14 @@ pub use archiving::ArchiveReport;
 use async_trait::async_trait;
 pub use cdc::CdcHealth;
 pub use clients::ClientRulesStatus;
-use diagnosis::Diagnosis;
 pub(crate) use examine::run_preflight;
 pub use initdb::InitdbArgs;
 pub use logical::{CompareProgress, LogicalMigration, Survey};
 pub use online_backup::OnlineBackup;
-use regent_core::position::WalPosition;
 use regent_core::{EngineKind, MemberId, Position};
 use regent_supervisor::protocol::{Job, Start, StopMode};
+use run_state::RunState;
 use session::{Call, PersistentConnection, SessionGuard, Target};
-use tokio::time::Instant;
 
 pub use crate::compat::names::postgres::*;
 use crate::config::{Config, Secret};
@@ -118,57 +116,6 @@ pub struct Postgres {
     state: Arc<Mutex<RunState>>,
     /// Locked while client authentication is changed.
     hba: tokio::sync::Mutex<clients::ClientRulesState>,
-}
-
-/// In-memory state about the server process. No decision depends on it surviving an agent restart.
-#[derive(Default)]
-struct RunState {
-    /// How many times this agent has started the server.
-    start_count: u64,
-    /// The host and port that this server replicates from.
-    upstream: Option<(String, u16)>,
-    /// When the receiver was last seen streaming, or first seen not streaming.
-    last_streamed: Option<Instant>,
-    /// Since when every status poll has found the receiver streaming.
-    streaming_since: Option<Instant>,
-    /// Since when every status poll has found WAL replay paused.
-    paused_since: Option<Instant>,
-    diagnosed_at: Option<Instant>,
-    diagnosis: Option<Diagnosis>,
-    /// Why the last attempt to follow a primary was refused.
-    divergence_reason: Option<String>,
-    /// The desired `synchronous_standby_names`, whether or not applying it succeeded.
-    desired_rule: Option<String>,
-    /// The kernel's TCP retransmission count at the last check for dead clients.
-    tcp_retries: Option<u64>,
-    /// The `synchronous_standby_names` that all walsenders have loaded.
-    active_rule: Option<String>,
-    /// The `synchronous_standby_names` that a commit was observed to wait for.
-    proven_rule: Option<String>,
-    /// The newest timeline and its history, cached because they cannot be read once the server is stopped.
-    latest_timeline: Option<(u32, wal::Ancestors)>,
-    /// The timeline ID that the next promotion must use, if `skip_timeline_ids` chose it instead of leaving it to the server.
-    next_timeline: Option<u32>,
-    /// The minimum parameter values that this server needs to start as a standby.
-    min_settings: BTreeMap<String, u64>,
-    /// The `ALTER SYSTEM` values to restore at a start. `None` for a temporary server.
-    overrides: Option<Parameters>,
-    /// The databases and roles that override `synchronous_commit` to be asynchronous, as last logged.
-    async_overrides: String,
-    /// Free bytes on the data volume, if known.
-    free_space: Option<u64>,
-    /// The major version of the server binaries, or 0 until it is detected.
-    major: u32,
-    /// The server has just exited because the user's configuration file is invalid.
-    has_config_error: bool,
-    stall: stalled_standby::StallState,
-    /// The generated application password, while a password reset is pending. The server trusts the agent without a password
-    /// until a promotion has written the configured ones.
-    pending_reset: Option<Secret>,
-    archive: archiving::ArchiveState,
-    /// Whether `archive_mode` was off at the last status query.
-    is_archive_mode_off: bool,
-    cdc: cdc::CdcState,
 }
 
 impl Postgres {
@@ -223,32 +170,6 @@ impl Postgres {
         if state.major == 0 {
             state.major = session.major().unwrap_or(0);
         }
-    }
-}
-
-impl RunState {
-    fn cache_timeline(&mut self, position: &WalPosition) {
-        if self.latest_timeline.as_ref().is_none_or(|(timeline, _)| *timeline != position.timeline) {
-            self.latest_timeline = Some((position.timeline, position.ancestors.clone()));
-        }
-    }
-
-    fn ancestors_of(&self, timeline: u32) -> Option<wal::Ancestors> {
-        self.latest_timeline.as_ref().filter(|(known, _)| *known == timeline).map(|(_, ancestors)| ancestors.clone())
-    }
-
-    fn reset_sync_rule(&mut self) {
-        self.active_rule = None;
-        self.proven_rule = None;
-    }
-
-    fn reset_stream(&mut self) {
-        self.last_streamed = Some(Instant::now());
-        self.streaming_since = None;
-        self.paused_since = None;
-        self.diagnosed_at = None;
-        self.diagnosis = None;
-        self.divergence_reason = None;
     }
 }
 
