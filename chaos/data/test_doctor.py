@@ -64,7 +64,9 @@ def expect(shop, code, *expected, checks=None, **options):
 
 def test_a_healthy_cluster_passes_only_if_every_check_ran(shop):
     expect(shop, 0)
-    expect(shop, 5, "unknown ports m1", "unknown ports m2", "unknown ports m3", "unknown addresses", "unknown parameters", token=())
+    expect(
+        shop, 5, "unknown ports m1", "unknown ports m2", "unknown ports m3", "unknown addresses", "unknown parameters", token=()
+    )
 
 
 def test_probes_never_reach_the_server(shop):
@@ -113,7 +115,9 @@ def test_stopped_member_and_skewed_clock(shop, monkeypatch):
     assert "INTERP" in run("readelf", "-l", PROGRAMS / "regent"), "faketime needs a dynamically linked agent"
     witness = shop.members[2]
     witness.stop()
-    unknown = [f"unknown {check} m3" for check in ("ports", "clocks", "versions", "certificates", "backups")] + ["unknown parameters"]
+    unknown = [f"unknown {check} m3" for check in ("ports", "clocks", "versions", "certificates", "backups")] + [
+        "unknown parameters"
+    ]
     expect(shop, 1, "failed quorum", "failed failover", "failed members m3", "warning ports m3", "unknown addresses", *unknown)
     # The faketime program would not pass on the signal that stops the member.
     with monkeypatch.context() as patch:
