@@ -65,6 +65,10 @@ pub(crate) fn add_parameters(request: &mut Request, path: &str, body: &[u8]) {
     let text = match (path, serde_json::from_slice::<Value>(body)) {
         ("/passwords", Ok(body)) => json!({ "account": body["account"], "keep_s": body["keep_s"] }).to_string(),
         ("/configuration", Ok(body)) => configuration_change(&body).to_string(),
+        ("/objects", Ok(body)) => {
+            let names = |list: &str| body[list].as_array().into_iter().flatten().map(|each| &each["name"]).collect::<Vec<_>>();
+            format!("removals {}, users {}, databases {}", body["removals"], json!(names("users")), json!(names("databases")))
+        }
         ("/sql", _) => String::new(),
         ("/log-level", _) => String::from_utf8_lossy(body).into_owned(),
         (_, Ok(body)) if body != json!({}) => body.to_string(),
@@ -86,10 +90,14 @@ fn configuration_change(body: &Value) -> Value {
     summary
 }
 
+pub(crate) async fn reply_json<T: serde::de::DeserializeOwned + Default>(reply: &Reply) -> T {
+    let Ok(body) = reply.body().clone().collect().await;
+    serde_json::from_slice(&body.to_bytes()).unwrap_or_default()
+}
+
 /// Completes the entry with the reply's status and error.
 pub(crate) async fn complete_entry(request: Request, path: &str, reply: &Reply) -> Request {
-    let Ok(body) = reply.body().clone().collect().await;
-    let failure: ErrorReply = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
+    let failure: ErrorReply = reply_json(reply).await;
     // Keep only the error code for `/passwords`, because a parse error can quote the password.
     let error = if path == "/passwords" { failure.code } else { shorten(&failure.error, TEXT_MAX) };
     Request { status: Some(reply.status().as_u16()), error, ..request }

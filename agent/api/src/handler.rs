@@ -104,6 +104,7 @@ impl Handler {
             | "/passwords"
             | "/cut"
             | "/kill"
+            | "/objects"
             | "/sql"
             | "/notifications/test" => ("POST", &[Method::POST]),
             path if proxy::PATHS.contains(&path) => ("POST", &[Method::POST]),

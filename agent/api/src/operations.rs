@@ -17,7 +17,8 @@ use tokio::sync::Semaphore;
 use crate::ActError;
 use crate::body::{Reply, reply};
 
-pub(crate) const PATHS: [&str; 6] = ["/configuration", "/parameters", "/restart", "/kill", "/sql", "/unlogged-tables"];
+pub(crate) const PATHS: [&str; 7] =
+    ["/configuration", "/objects", "/parameters", "/restart", "/kill", "/sql", "/unlogged-tables"];
 /// A change waits for every server's validation, and for the backup repository.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 static TUNNELS: Semaphore = Semaphore::const_new(16);

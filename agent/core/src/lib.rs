@@ -28,6 +28,7 @@ pub mod compat;
 pub mod configuration;
 pub mod coordinator;
 pub mod counts;
+pub mod declared;
 pub mod errant;
 pub mod ids;
 pub mod lease;

@@ -38,6 +38,8 @@ pub const RUN_DIR: &str = "REGENT_RUN_DIR";
 pub const SECRET_DIR: &str = "REGENT_SECRET_DIR";
 pub const SERVER_COMMAND: &str = "REGENT_SERVER_COMMAND";
 pub const SERVER_SETTINGS: &str = "REGENT_SERVER_SETTINGS";
+/// Not a variable: the path at which the server and the agent mount the Secret of `regent.dev/tls-secret`.
+pub const SERVER_TLS_DIR: &str = "/etc/regent/server-tls";
 pub const SETTINGS: &str = "REGENT_SETTINGS";
 /// Selects the port that the `EndpointSlice` publishes. By default, the database's.
 pub const SLICE_PORT: &str = "REGENT_SLICE_PORT";

@@ -15,6 +15,7 @@ mod bootstrap;
 pub mod client_rules;
 mod compat;
 pub mod config;
+mod declared;
 pub mod error;
 mod error_text;
 pub mod examine;

@@ -9,6 +9,7 @@ mod accounts;
 mod adopt;
 mod copy;
 mod ddl_log;
+mod declared;
 mod dump;
 mod engine;
 mod errant;

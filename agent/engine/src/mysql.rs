@@ -22,6 +22,7 @@ mod by_position;
 mod certificate;
 mod commit_lock;
 mod copy_watch;
+mod declared;
 mod donor_relay;
 mod dump;
 mod dump_job;
@@ -174,6 +175,10 @@ impl DatabaseEngine for Mysql {
 
     fn administration(&self) -> Option<&dyn Administration> {
         Some(&self.admin)
+    }
+
+    fn declared_objects(&self) -> Option<&dyn crate::traits::DeclaredObjects> {
+        Some(self)
     }
 
     fn wal_recovery(&self) -> Option<&dyn WalRecovery> {

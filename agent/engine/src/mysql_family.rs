@@ -8,6 +8,7 @@ pub(crate) mod commit_throttle;
 pub(crate) mod connection_reserve;
 pub(crate) mod copy;
 pub(crate) mod counters;
+pub(crate) mod declared;
 pub(crate) mod dump;
 pub(crate) mod events;
 pub(crate) mod exact_json;

@@ -34,6 +34,7 @@ mod copy_slot;
 mod copy_watch;
 mod counters;
 mod dead_clients;
+mod declared;
 mod diagnosis;
 mod directory;
 mod drain;
@@ -179,6 +180,10 @@ impl DatabaseEngine for Postgres {
     }
 
     fn administration(&self) -> Option<&dyn Administration> {
+        Some(self)
+    }
+
+    fn declared_objects(&self) -> Option<&dyn crate::traits::DeclaredObjects> {
         Some(self)
     }
 

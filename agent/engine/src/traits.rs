@@ -22,6 +22,8 @@ use regent_core::EngineKind;
 pub use replication::{Replication, SyncReplication};
 pub use security::{Accounts, Tls};
 
+pub use crate::declared::DeclaredObjects;
+
 /// The local database server.
 ///
 /// A server always starts read-only, detached from replication and closed to clients. Only the calls of these traits change that.
@@ -43,6 +45,10 @@ pub trait DatabaseEngine:
 
     /// The default lets implementations written for an earlier release compile.
     fn administration(&self) -> Option<&dyn Administration> {
+        None
+    }
+
+    fn declared_objects(&self) -> Option<&dyn DeclaredObjects> {
         None
     }
 }

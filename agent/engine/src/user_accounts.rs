@@ -59,7 +59,7 @@ pub trait UserAccounts: Send + Sync {
 /// The application's privileges on MySQL and MariaDB if another account owns the database.
 pub(crate) const WRITE_PRIVILEGES: &str =
     "SELECT, INSERT, UPDATE, DELETE, EXECUTE, CREATE TEMPORARY TABLES, LOCK TABLES, SHOW VIEW";
-const READ_PRIVILEGES: &str = "SELECT, SHOW VIEW";
+pub(crate) const READ_PRIVILEGES: &str = "SELECT, SHOW VIEW";
 
 /// The database owner's configured password, or else a random one that is never disclosed.
 pub(crate) fn owner_password(config: &Config) -> Secret {

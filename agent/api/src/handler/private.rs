@@ -4,6 +4,7 @@ use hyper::body::{Body, Bytes};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use regent_access::{Identity, Role};
+use regent_core::declared;
 use regent_journal::{Reported, Request};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -37,6 +38,15 @@ impl Handler {
                     let reply = result_reply(self.handle_proxy(head, path, &body, &peer).await);
                     // Audit only issued certificates. Other proxy requests are frequent, and change nothing.
                     if path != regent_proxyapi::CERTIFICATE || !reply.status().is_success() {
+                        return reply;
+                    }
+                    audit::add_parameters(&mut record, path, &body);
+                    reply
+                }
+                Ok(body) if path == declared::PATH => {
+                    let reply = self.operate(head, path, query, &body, &record).await;
+                    // The controller repeats this request to detect drift, which would fill the journal.
+                    if audit::reply_json::<Value>(&reply).await["changed"] == false {
                         return reply;
                     }
                     audit::add_parameters(&mut record, path, &body);
@@ -124,7 +134,7 @@ fn authorize(caller: Identity, method: &Method, path: &str, query: &Query, peer:
     if needed == Role::Proxy && !peer.tls {
         return Err((StatusCode::FORBIDDEN, "a proxy's requests are accepted only over TLS: use https://".to_owned()));
     }
-    if matches!(path, "/configuration" | "/sql") && method == Method::POST && peer.is_remote_plaintext {
+    if matches!(path, "/configuration" | "/objects" | "/sql") && method == Method::POST && peer.is_remote_plaintext {
         return Err((
             StatusCode::FORBIDDEN,
             "this request may carry secrets, and is accepted only over TLS: use https://".to_owned(),

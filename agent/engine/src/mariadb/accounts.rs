@@ -135,8 +135,10 @@ pub(super) fn agent_sql(config: &Config) -> String {
     ["127.0.0.1", "localhost"].map(account).concat()
 }
 
-/// Creates `root`, as users of the container image expect, without the privileges that bypass fencing or control the binlog or
-/// replication.
+/// The privileges that bypass fencing, or control the binlog or replication.
+pub(super) const BYPASS_PRIVILEGES: &str = "READ_ONLY ADMIN, CONNECTION ADMIN, BINLOG ADMIN, REPLICATION SLAVE ADMIN, SUPER";
+
+/// Creates `root`, as users of the container image expect.
 fn root_sql(password: &Secret, host: &str) -> String {
     let auth = format!("IDENTIFIED VIA mysql_native_password USING PASSWORD({})", literal(password.reveal()));
     let hosts = std::collections::BTreeSet::from([host, "localhost"]);
@@ -144,7 +146,7 @@ fn root_sql(password: &Secret, host: &str) -> String {
         let name = format!("'root'@{}", literal(host));
         format!(
             "CREATE USER {name} {auth};\nGRANT ALL PRIVILEGES ON *.* TO {name} WITH GRANT OPTION;\n\
-             REVOKE READ_ONLY ADMIN, CONNECTION ADMIN, BINLOG ADMIN, REPLICATION SLAVE ADMIN, SUPER ON *.* FROM {name};\n"
+             REVOKE {BYPASS_PRIVILEGES} ON *.* FROM {name};\n"
         )
     };
     hosts.into_iter().map(account).collect()

@@ -33,6 +33,10 @@ impl DatabaseEngine for Mariadb {
         Some(&self.admin)
     }
 
+    fn declared_objects(&self) -> Option<&dyn crate::traits::DeclaredObjects> {
+        Some(self)
+    }
+
     fn wal_recovery(&self) -> Option<&dyn WalRecovery> {
         None
     }

@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use tokio::sync::MutexGuard;
 
 use super::Mariadb;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::session::{Call, Row, literal};
+use crate::mysql_family::session::{Call, Row, Session, literal};
 use crate::user_accounts;
 use crate::user_accounts::{ACTION, Login, NewPassword, UserAccounts, native_hash, old_password_valid_error, refused};
 
@@ -72,17 +73,19 @@ impl Mariadb {
         Ok(self.binlog_target.connect(call).await?.rows(call, &sql).await?)
     }
 
+    /// The agent bypasses `read_only`, so it holds this lock to keep a write from happening after a demotion.
+    pub(super) async fn lock_primary(&self, session: &mut Session, call: &Call) -> Result<MutexGuard<'_, ()>, EngineError> {
+        let busy = || call.error(Fault::Refused, "another agent write is in progress: try again");
+        let guard = tokio::time::timeout_at(call.deadline, self.binlog_write_mutex.lock()).await.map_err(|_| busy())?;
+        let demoted = || call.error(Fault::ReadOnly, "the server is no longer the primary");
+        session.is_writable(call).await?.then_some(guard).ok_or_else(demoted)
+    }
+
     /// Runs `changes` on the primary. They update the grant table directly, because a replica's password policy may refuse a
     /// hash.
     async fn write_accounts(&self, changes: Vec<String>, call: &Call) -> Result<(), EngineError> {
-        let busy = || call.error(Fault::Refused, "another agent write is in progress: try again");
-        // The agent bypasses `read_only`, so hold this lock to keep the write from happening after a demotion.
-        let _guard = tokio::time::timeout_at(call.deadline, self.binlog_write_mutex.lock()).await.map_err(|_| busy())?;
         let mut session = self.binlog_target.connect(call).await?;
-        let writable = session.is_writable(call).await?;
-        if !writable {
-            return Err(call.error(Fault::ReadOnly, "the server is no longer the primary"));
-        }
+        let _guard = self.lock_primary(&mut session, call).await?;
         let batch: String = changes.iter().map(|change| format!("{change}; ")).collect();
         // Flushes even without changes, because the previous attempt may have ended before its flush.
         Ok(session.run(call, &format!("SET SESSION binlog_format = STATEMENT; {batch}FLUSH PRIVILEGES")).await?)

@@ -102,7 +102,7 @@ pub(super) fn tagged_member_sql(member: MemberId, password: &Secret, comment: &s
 
 /// The privileges that defeat fencing. They let an account bypass `read_only` or `offline_mode`, or control the binlog or the
 /// receiver.
-const BYPASS_PRIVILEGES: &str =
+pub(super) const BYPASS_PRIVILEGES: &str =
     "CONNECTION_ADMIN, SYSTEM_VARIABLES_ADMIN, SESSION_VARIABLES_ADMIN, REPLICATION_SLAVE_ADMIN, SUPER";
 
 /// Creates `root`, as users of the container image expect, with all privileges except those that bypass fencing.

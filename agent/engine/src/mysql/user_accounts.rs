@@ -92,7 +92,7 @@ impl UserAccounts for Mysql {
 impl Mysql {
     /// Checks that enough replicas acknowledge commits. An account change blocks all logins until it is acknowledged, so a
     /// missing replica could not reconnect to acknowledge it.
-    async fn require_acks(&self, call: &Call) -> Result<(), EngineError> {
+    pub(super) async fn require_acks(&self, call: &Call) -> Result<(), EngineError> {
         self.commit_marker(call).await.map(drop)
     }
 }

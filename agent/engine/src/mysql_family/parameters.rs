@@ -193,6 +193,12 @@ impl Administration for Administrator {
         clients::kill(self.kind, &mut session, &call, vec![id]).await.map(|()| true)
     }
 
+    async fn reload_certificate(&self, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("reload the certificate", deadline);
+        let sql = if self.kind == EngineKind::Mysql { "ALTER INSTANCE RELOAD TLS" } else { "FLUSH LOCAL SSL" };
+        Ok(self.target.connect(&call).await?.run(&call, sql).await?)
+    }
+
     fn socket(&self) -> PathBuf {
         self.live.desired().run_dir.join(format!("{}.sock", self.kind))
     }

@@ -149,6 +149,10 @@ impl Administration for Postgres {
         Ok(!self.status.target().connect(Call::new("close a session", deadline)).await?.rows(&sql).await?.is_empty())
     }
 
+    async fn reload_certificate(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.reload(&mut self.status.target().connect(Call::new("reload the certificate", deadline)).await?).await
+    }
+
     fn socket(&self) -> PathBuf {
         self.config.run_dir.join(format!(".s.PGSQL.{}", self.config.port))
     }

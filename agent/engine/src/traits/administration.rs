@@ -60,6 +60,9 @@ pub trait Administration: Send + Sync {
     /// waits for a replica would then be reported as successful.
     async fn kill_session(&self, id: u64, deadline: Duration) -> Result<bool, EngineError>;
 
+    /// Has the server read its certificate and key again. It keeps the previous ones if they are invalid.
+    async fn reload_certificate(&self, deadline: Duration) -> Result<(), EngineError>;
+
     /// The server's Unix socket.
     fn socket(&self) -> PathBuf;
 }

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use regent_access::{HOST_PROOF, NamedToken, is_host_proof};
 use regent_api::ActError;
-use regent_core::Reason;
 use regent_core::configuration::{Change, Configuration, MASK, Values, secret_id, section};
+use regent_core::{Reason, declared};
 use regent_engine::traits::Administration;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::{change, drift, peer, policy, restart, status};
+use crate::security::user_accounts;
 use crate::shared::Shared;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -150,6 +151,8 @@ impl regent_api::Operations for OperationsApi {
         let work: BoxFuture<'static, _> = match path {
             "/configuration" => Box::pin(async move { change::run(&shared, parse(body)?, &actor, has_host_access).await }),
             "/restart" => Box::pin(async move { restart::request::run(&shared, parse(body)?).await }),
+            declared::PATH if !has_host_access => return Err(host_access_error("creating users")),
+            declared::PATH => Box::pin(async move { user_accounts::declare(&shared, parse(body)?).await }),
             _ => return self.kill(&body).await,
         };
         self.on_agent_runtime(true, work).await

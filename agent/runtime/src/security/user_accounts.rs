@@ -1,4 +1,4 @@
-//! Rotates the passwords of user accounts on the primary, and expires the old ones at the announced time.
+//! Changes user accounts on the primary, and expires their old passwords at the announced time.
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
@@ -6,13 +6,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use regent_api::{ActError, NewPassword};
+use regent_core::declared::Declaration;
 use regent_core::replies::PasswordChanged;
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{Fault, Secret};
 use regent_node::clock;
 use regent_node::config::Config;
 use serde_json::{Value, json};
-use tokio::sync::Notify;
+use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::shared::Shared;
@@ -20,6 +21,8 @@ use crate::tick;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Entries that are not begun within this time wait for the next request.
+const DECLARATION_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often a primary rescans the accounts for expiring passwords. A restore or a user may have added some.
 const RESCAN_INTERVAL_S: u64 = 3600;
 
@@ -27,6 +30,8 @@ const RESCAN_INTERVAL_S: u64 = 3600;
 pub(crate) struct UserAccounts {
     engine: OnceLock<Arc<dyn DatabaseEngine>>,
     changed: Notify,
+    /// Held while a declaration is applied.
+    declaring: Mutex<()>,
     /// The configured password file of each account. Accounts start with these passwords, also after a restore.
     password_files: OnceLock<Vec<(String, PathBuf)>>,
 }
@@ -75,11 +80,29 @@ fn password_files(config: &Config) -> Vec<(String, PathBuf)> {
     others.chain([(application.user.clone(), application.password_file.clone())]).collect()
 }
 
+fn primary_engine(shared: &Shared) -> Result<&Arc<dyn DatabaseEngine>, ActError> {
+    let engine = shared.accounts.engine.get().filter(|_| shared.serving.load(Relaxed));
+    engine.ok_or_else(|| ActError::Unavailable("this member is not the primary: send the request to the primary".to_owned()))
+}
+
+/// Applies the users and databases of a `Database`.
+pub(crate) async fn declare(shared: &Shared, declaration: Declaration) -> Result<Value, ActError> {
+    let unsupported = || ActError::Conflict("this engine has no declared objects".to_owned());
+    let objects = primary_engine(shared)?.declared_objects().ok_or_else(unsupported)?;
+    let _one_at_a_time =
+        shared.accounts.declaring.try_lock().map_err(|_| ActError::NotReady("an earlier request still runs".to_owned()))?;
+    let outcomes = objects.apply(&declaration, now(), Instant::now() + DECLARATION_TIMEOUT).await;
+    let outcomes = outcomes.map_err(|error| ActError::NotReady(error.to_string()))?;
+    // Even a partly applied entry may have an old password to expire.
+    if outcomes.users.values().any(|user| user.old_until > Some(now())) {
+        shared.accounts.changed.notify_one();
+    }
+    Ok(json!(outcomes))
+}
+
 /// Changes an account's password. Works only on the primary.
 pub(crate) async fn rotate(shared: &Shared, request: &NewPassword) -> Result<Value, ActError> {
-    let Some(engine) = shared.accounts.engine.get().filter(|_| shared.serving.load(Relaxed)) else {
-        return Err(ActError::Unavailable("this member is not the primary: send the request to the primary".to_owned()));
-    };
+    let engine = primary_engine(shared)?;
     let now = now();
     let change = regent_engine::NewPassword {
         account: request.account.clone(),
