@@ -55,6 +55,17 @@ impl Store {
         self.backlog.push_back(Entry { member: self.member.clone(), seq: self.last_seq, at_ms, summary: event.summary(), event });
     }
 
+    /// Durably adds entries of another journal, unchanged. Skips those that are not newer than the last one.
+    pub fn import(&mut self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
+        for entry in entries {
+            if entry.seq > self.last_seq {
+                self.last_seq = entry.seq;
+                self.backlog.push_back(entry);
+            }
+        }
+        self.flush()
+    }
+
     /// How many entries were lost since the last call.
     pub fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.dropped)

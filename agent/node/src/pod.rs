@@ -20,7 +20,8 @@ use std::time::Duration;
 use anyhow::Context;
 use environment::Environment;
 pub use init::{restart, supervise_agent};
-use regent_core::Reason;
+use regent_core::pod_env::SERVER_TLS_DIR;
+use regent_core::{EngineKind, Reason};
 use regent_kube::client::Source;
 use regent_kube::{KubeClient, Pod, Repoint};
 use regent_sys::file::write_private;
@@ -114,7 +115,19 @@ async fn member_config(environment: Environment, context: &PodContext) -> anyhow
         inherited::share_with_archiver(&config);
         exchange::link_legacy_status(&config.directory);
     }
+    use_mounted_certificate(&mut config);
     Ok(config)
+}
+
+/// Only the live server gets these parameters. The containers that run temporary servers do not mount the key.
+fn use_mounted_certificate(config: &mut Config) {
+    let Some(database) = config.database.as_mut().filter(|_| Path::new(SERVER_TLS_DIR).is_dir()) else { return };
+    let (certificate, key) = (format!("{SERVER_TLS_DIR}/tls.crt"), format!("{SERVER_TLS_DIR}/tls.key"));
+    let parameters = match config.engine {
+        EngineKind::Postgres => vec![("ssl", "on".to_owned()), ("ssl_cert_file", certificate), ("ssl_key_file", key)],
+        EngineKind::Mysql | EngineKind::Mariadb => vec![("ssl_cert", certificate), ("ssl_key", key)],
+    };
+    database.server_settings.extend(parameters.into_iter().map(|(name, value)| (name.to_owned(), value)));
 }
 
 /// Rejects a volume copied from another namespace. With its certificates and Raft log, it would join the original cluster.

@@ -1,5 +1,6 @@
 //! The agent's event journal. Callers only queue events, and a dedicated thread writes them to disk.
 
+mod inherited;
 mod recorder;
 
 use std::io;
@@ -65,6 +66,8 @@ impl Journal {
             refusal_throttles: Default::default(),
             started: Instant::now(),
         });
+        let _once = shared.operations.journal.set(Arc::clone(&journal));
+        crate::task::spawn(Arc::clone(&journal).inherit(Arc::clone(shared), clock::wall_ms() * 1000));
         let recorder = recorder::Recorder::new(&journal, config, shared);
         std::thread::Builder::new().name("journal".to_owned()).spawn(move || recorder.run(&events))?;
         Ok(journal)
@@ -108,18 +111,23 @@ impl Journal {
     }
 
     pub(crate) async fn read(self: &Arc<Self>, after_seq: u64) -> io::Result<Page> {
+        self.read_page(after_seq, false).await
+    }
+
+    async fn read_page(self: &Arc<Self>, after_seq: u64, with_inherited: bool) -> io::Result<Page> {
         let (journal, permit) = (Arc::clone(self), Arc::clone(&self.read_permit).acquire_owned().await);
         tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            lock(&journal.store).read(after_seq)
+            let inherited = if with_inherited { journal.read_inherited(after_seq)? } else { None };
+            inherited.map_or_else(|| lock(&journal.store).read(after_seq), Ok)
         })
         .await?
     }
 
-    /// Like `read`, but the last page ends with the still ongoing writable span, whose `seq` is 0.
+    /// Like `read`, but with the inherited entries. The last page ends with the still ongoing writable span, whose `seq` is 0.
     pub(crate) async fn read_with_open_span(self: &Arc<Self>, after_seq: u64) -> io::Result<Page> {
         let open = self.open_span();
-        let mut page = self.read(after_seq).await?;
+        let mut page = self.read_page(after_seq, true).await?;
         if let Some(span) = open.filter(|_| page.next.is_none()) {
             let event = Event::Writable(span);
             page.entries.push(Entry { member: self.member.clone(), seq: 0, at_ms: span.to_ms, summary: event.summary(), event });

@@ -19,8 +19,8 @@ mod secrets;
 mod status;
 mod validate;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
 
 pub(crate) use api::OperationsApi;
 use regent_core::Reason;
@@ -30,6 +30,7 @@ use regent_node::config::Config;
 use tokio::sync::{Mutex, watch};
 
 use crate::HostProcess;
+use crate::journal::Journal;
 use crate::shared::Shared;
 
 /// This member's side of the operations.
@@ -51,6 +52,7 @@ pub(crate) struct Operations {
     run_id: AtomicU64,
     /// The agent is shutting down for a rolling restart.
     pub(crate) restarts_agent: AtomicBool,
+    pub(crate) journal: OnceLock<Arc<Journal>>,
 }
 
 impl Operations {
@@ -75,6 +77,7 @@ impl Operations {
             validated: Mutex::default(),
             run_id: AtomicU64::new(regent_node::random::number()),
             restarts_agent: AtomicBool::new(false),
+            journal: OnceLock::new(),
         };
         operations.resume_engine();
         operations

@@ -16,7 +16,7 @@ use regent_journal::watch::BackupPlan;
 use regent_kube::{Pod, Repoint};
 use regent_sys::fs;
 
-use crate::config::{Backup, MoveIn, NotificationTarget, default_verify_percent};
+use crate::config::{Backup, MoveIn, NotificationTarget, SiteConfig, default_verify_percent};
 
 /// Ports of the agent in every pod.
 const PEER_PORT: u16 = 7001;
@@ -142,8 +142,8 @@ impl Environment {
         if reader.problems.is_empty() { Ok(environment) } else { Err(EnvironmentError(reader.problems)) }
     }
 
-    /// The source server of an online migration, if any. Only the bootstrap member requires the Secret: without it, that member
-    /// would create an empty database.
+    /// The source server of an online migration, or the other site. Only the bootstrap member requires the Secret: without it,
+    /// that member would create an empty database.
     ///
     /// # Errors
     /// This member bootstraps, and the Secret is missing or incomplete.
@@ -154,11 +154,16 @@ impl Environment {
             text.with_context(|| format!("the Secret named in regent.dev/move-in-secret is missing, or lacks the key `{name}`"))
         };
         let source = || {
-            let (from, login) = (read("from")?, read("login")?);
+            let site = read("api").ok().map(|addresses| SiteConfig {
+                api: addresses.split_whitespace().map(str::to_owned).collect(),
+                token_file: dir.join("token"),
+                ca_file: Some(dir.join("agent-ca.crt")),
+            });
+            let (from, login) = (if site.is_some() { String::new() } else { read("from")? }, read("login")?);
             read("password")?;
             anyhow::Ok(MoveIn {
                 from,
-                site: None,
+                site,
                 login,
                 password_file: dir.join("password"),
                 ca_file: Some(dir.join("ca.crt")).filter(|file| file.exists()),

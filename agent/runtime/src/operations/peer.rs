@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use futures_util::future::{BoxFuture, join_all};
 use regent_api::ActError;
 use regent_consensus::CallError;
@@ -37,6 +38,8 @@ pub(crate) enum Request {
     CheckRestart { force: bool },
     /// Deliver a notification for a witness, which does not have the target's URL.
     Notify { target: String, message: notify::Message },
+    /// Send a page of the journal to a new member.
+    Journal { after: u64 },
 }
 
 /// Boxed, because some requests make further calls.
@@ -48,6 +51,9 @@ fn answer(shared: &Arc<Shared>, from: MemberId, request: Request) -> BoxFuture<'
             Request::Secrets(ids) => json!(secrets::serve(shared, from, ids).await?),
             Request::Status { version, with_parameters } => json!(status::own(shared, version, with_parameters).await),
             Request::CheckRestart { force } => json!(restart::own_turn::check(shared, force).await?),
+            Request::Journal { after } => {
+                json!(shared.operations.journal.get().context("the agent is starting")?.read_for_peer(after).await?)
+            }
             Request::Notify { target, message } => json!(notify::relay(shared, &target, &message).await?),
         })
     })

@@ -9,6 +9,7 @@
 //! certificate, member accounts require TLS.
 
 mod client_trust;
+mod mounted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -379,6 +380,7 @@ impl TlsManager {
                     self.renew().await;
                 } else {
                     self.endorse_generated(&chain).await;
+                    self.reload_mounted_certificate(&chain).await;
                 }
             }
             Err(error) => {
