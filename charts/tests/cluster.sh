@@ -65,7 +65,7 @@ not() { ! "$@"; }
 for namespace in "$system" "$databases" regent-test-restricted; do kubectl create namespace "$namespace" >/dev/null; done
 kubectl label namespace regent-test-restricted pod-security.kubernetes.io/enforce=restricted >/dev/null
 
-for part in rendered release policy rights reach objects console backups; do
+for part in rendered release policy rights reach objects console backups platform; do
   printf -- '-- %s\n' "$part"
   # shellcheck source=/dev/null
   . "$tests/cluster/$part.sh"

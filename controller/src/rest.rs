@@ -32,6 +32,7 @@ use stream_limit::StreamLimit;
 use upstream::{Kind, Upstream};
 
 use crate::database::connection::{Account, ROTATION_REQUEST};
+use crate::database::platform::promotion::PROMOTE;
 use crate::database::restore::{RESTORE, annotation_value};
 use crate::database::switchover::SWITCHOVER;
 use crate::database::upgrade::UPGRADE;
@@ -81,14 +82,8 @@ impl Rest {
             Route::Get(id) => Ok(json_reply(StatusCode::OK, &database(caller.upstream.get(Kind::Database, &id).await?))),
             Route::Patch(id) => caller.patch(&id, body).await,
             Route::Delete(id) => caller.delete(&id).await,
-            Route::Connection(id) => {
-                let account = caller.query.get("account").and_then(Value::as_str).unwrap_or_default();
-                let account = Account::parse(account).ok_or_else(|| {
-                    Problem::new(StatusCode::BAD_REQUEST, "there is no such account", "use account=application, owner or reader")
-                })?;
-                let secret = NamespacedName { name: account.secret(&id.name), ..id };
-                Ok(json_reply(StatusCode::OK, &connection(&caller.upstream.get(Kind::Secret, &secret).await?)?))
-            }
+            Route::Connection(id) => caller.connection(id).await,
+            Route::Promote(id) => caller.promote(&id, &body).await,
             Route::Backups(id) => caller.list_backups(&id).await,
             Route::CreateBackup(id) => caller.create_backup(&id, &body).await,
             Route::Restore(id) => restore::restore(&caller.upstream, &id, body).await,
@@ -230,6 +225,32 @@ impl Caller {
         self.upstream.delete(Kind::Database, id).await?;
         let message = "the database is being deleted; its volumes, its Secret and its backups are retained";
         Ok(json_reply(StatusCode::ACCEPTED, &json!({ "message": self.result_message(message) })))
+    }
+
+    /// The connection Secret of a built-in `account`, or of a `user` in `status.users`.
+    async fn connection(&self, id: NamespacedName) -> Result<Reply, Problem> {
+        let name = match self.query.get("user") {
+            Some(user) => {
+                let found = self.upstream.get(Kind::Database, &id).await?;
+                let entry = found["status"]["users"].as_array().into_iter().flatten().find(|entry| entry["name"] == *user);
+                let missing = || Problem::new(StatusCode::NOT_FOUND, "there is no such user", "name an entry of status.users");
+                route::parse_object_name(entry.and_then(|entry| entry["secret"].as_str()).ok_or_else(missing)?)?
+            }
+            None => {
+                let account = Account::parse(self.query.get("account").and_then(Value::as_str).unwrap_or_default());
+                let remedy = "use account=application, owner or reader, or user=NAME";
+                account.ok_or_else(|| Problem::new(StatusCode::BAD_REQUEST, "there is no such account", remedy))?.secret(&id.name)
+            }
+        };
+        Ok(json_reply(StatusCode::OK, &connection(&self.upstream.get(Kind::Secret, &NamespacedName { name, ..id }).await?)?))
+    }
+
+    async fn promote(&self, id: &NamespacedName, body: &Map<String, Value>) -> Result<Reply, Problem> {
+        reject_unknown_fields(body, &["mode"])?;
+        match body.get("mode").map_or(Some("planned"), Value::as_str) {
+            Some(mode @ ("planned" | "forced")) => self.submit_annotation(id, PROMOTE, mode, "site").await,
+            _ => Err(Problem::new(StatusCode::BAD_REQUEST, "`mode` is invalid", "use planned or forced")),
+        }
     }
 
     async fn list_backups(&self, id: &NamespacedName) -> Result<Reply, Problem> {

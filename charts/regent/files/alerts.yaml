@@ -483,7 +483,7 @@ groups:
           description: A change is stuck or slow. `kubectl get databases` shows the step and the remedy.
           runbook: docs/operate/monitoring.md#alerts
       - alert: RegentDatabaseUnrecoverable
-        expr: min by (namespace, database) (regent_database_condition{condition="Recoverable",reason!~"NoStore|Sleeping"}) == 0
+        expr: min by (namespace, database) (regent_database_condition{condition="Recoverable",reason!~"NoStore|Sleeping|Standby"}) == 0
         for: 1h
         labels: { severity: critical }
         annotations:

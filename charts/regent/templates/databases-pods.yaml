@@ -1,6 +1,7 @@
 {{- if (.Values.databases).enabled }}
 {{- $freeText := list "(log_|cron[.])?timezone" "default_time_zone" "lc_[a-z_]+" "log_line_prefix" "search_path"
   "default_text_search_config" "ssl_ciphers?" "(early_)?plugin_load(_add)?" "performance_schema_instrument" "ft_boolean_syntax" }}
+{{- $secrets := list "" "secrets" "get" }}
 {{- $name := printf "%s-databases-pods" (include "regent.fullname" .) }}
 {{- $labels := include "regent.labels" . | replace "component: controller" "component: databases" }}
 # The pods of a Database are made with the rights of whoever sees to databases. So a person chooses of them what he could have done by
@@ -47,6 +48,27 @@ spec:
         !object.spec.?proxy.?image.hasValue() || (oldObject != null && object.spec.?proxy.?image == oldObject.spec.?proxy.?image) ||
         variables.free
       message: proxy.image requires permission to create pods in this namespace
+      reason: Forbidden
+    - expression: >-
+        !object.spec.?metrics.?image.hasValue() || (oldObject != null && object.spec.?metrics.?image == oldObject.spec.?metrics.?image) ||
+        variables.free
+      message: metrics.image requires permission to create pods in this namespace
+      reason: Forbidden
+    # Each field needs the permission with which the user could do the same without Regent. Secrets give all access to the data.
+    {{- range $field, $needs := dict
+      "users" $secrets "databases" $secrets "administrator" $secrets "tls" $secrets "site" $secrets
+      "services" (list "" "services" "update") "allowedClients" (list "networking.k8s.io" "networkpolicies" "create") }}
+    - expression: >-
+        (oldObject == null ? !has(object.spec.{{ $field }}) : object.spec.?{{ $field }} == oldObject.spec.?{{ $field }}) ||
+        authorizer.group('{{ index $needs 0 }}').resource('{{ index $needs 1 }}').namespace(request.namespace).check('{{ index $needs 2 }}').allowed()
+      message: changing {{ $field }} requires permission to {{ index $needs 2 }} {{ index $needs 1 }} in this namespace
+      reason: Forbidden
+    {{- end }}
+    - expression: >-
+        oldObject == null || !object.metadata.?annotations[?'regent.dev/promote'].hasValue() ||
+        object.metadata.?annotations[?'regent.dev/promote'] == oldObject.metadata.?annotations[?'regent.dev/promote'] ||
+        authorizer.group('').resource('secrets').namespace(request.namespace).check('get').allowed()
+      message: a promotion stops the writes of the other site, so it requires permission to get secrets in this namespace
       reason: Forbidden
     # The CRD makes both spellings immutable, so only creation is checked.
     - expression: "oldObject != null || !(has(object.spec.initScripts) || has(object.spec.firstSchema)) || variables.free"

@@ -13,13 +13,13 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     resourceRules:
-      - { apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [serviceaccounts, secrets, persistentvolumeclaims] }
+      - { apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [serviceaccounts, persistentvolumeclaims, pods] }
       - { apiGroups: [apps], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [statefulsets] }
       - { apiGroups: [batch], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [jobs] }
       - { apiGroups: [batch], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [cronjobs] }
       - { apiGroups: [networking.k8s.io], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [networkpolicies] }
       - { apiGroups: [apps], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [deployments] }
-      - { apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [services] }
+      - { apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [services, secrets] }
       - { apiGroups: [policy], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [poddisruptionbudgets] }
   matchConditions:
     - name: sees-to-databases
@@ -29,13 +29,13 @@ spec:
       expression: request.resource.resource
     - name: marks
       expression: >-
-        oldObject != null && object.metadata.?labels == oldObject.metadata.?labels &&
+        oldObject != null && object != null && object.metadata.?labels == oldObject.metadata.?labels &&
         object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences && object.metadata.?finalizers == oldObject.metadata.?finalizers
-    # It may also add a proxy token, but not replace one.
+    # A standby takes the passwords of the other site. The controller may also add a proxy token, but not replace one.
     - name: password
       expression: >-
         variables.kind == 'secrets' && variables.marks && object.metadata.name.endsWith('-regent') && object.type == oldObject.type &&
-        object.?data.orValue({}).all(key, key == 'application' || (key == 'proxy-token' && !(key in oldObject.?data.orValue({}))) ||
+        object.?data.orValue({}).all(key, key in ['application', 'admin', 'replication'] || (key == 'proxy-token' && !(key in oldObject.?data.orValue({}))) ||
         (has(oldObject.data) && key in oldObject.data && object.data[key] == oldObject.data[key])) &&
         oldObject.?data.orValue({}).all(key, has(object.data) && key in object.data)
     # Of its spec Kubernetes itself lets nothing else change. One annotation says what it holds.
@@ -49,28 +49,37 @@ spec:
     - name: begins
       expression: >-
         variables.kind == 'persistentvolumeclaims' && oldObject == null && object.spec.?dataSource.?kind.orValue('') == 'VolumeSnapshot'
+    # A Service template changes how a cluster's Service is reached, but not where it leads.
+    - name: template
+      expression: >-
+        variables.kind == 'services' && variables.marks && object.metadata.?labels[?'app.kubernetes.io/managed-by'] == optional.of('regent') &&
+        object.spec.?selector == oldObject.spec.?selector && object.spec.ports.map(one, one.targetPort) == oldObject.spec.ports.map(one, one.targetPort)
     - name: privileged
       expression: >-
         has(namespaceObject.metadata.labels) && 'pod-security.kubernetes.io/enforce' in namespaceObject.metadata.labels &&
         namespaceObject.metadata.labels['pod-security.kubernetes.io/enforce'] == 'privileged'
   validations:
+    - expression: variables.kind != 'pods' || request.dryRun
+      message: the Database controller may create a pod only as a dry run
+      reason: Forbidden
     - expression: >-
-        variables.password || variables.size || variables.begins || (variables.kind != 'persistentvolumeclaims' && [object, oldObject].all(one, one == null ||
+        variables.kind == 'pods' || variables.template || variables.password || variables.size || variables.begins || (variables.kind != 'persistentvolumeclaims' && [object, oldObject].all(one, one == null ||
         (has(one.metadata.labels) && 'app.kubernetes.io/managed-by' in one.metadata.labels &&
         one.metadata.labels['app.kubernetes.io/managed-by'] == 'regent-databases')))
       message: who sees to databases may write its own objects only, the application's password and the size of a member's volume
       reason: Forbidden
     - expression: >-
-        variables.kind != 'networkpolicies' || object != null || 'regent.dev/proxy' in oldObject.metadata.?labels.orValue({})
-      message: the Database controller may delete the NetworkPolicy of a proxy only
+        variables.kind != 'networkpolicies' || object != null ||
+        ['regent.dev/proxy', 'regent.dev/database'].exists(label, label in oldObject.metadata.?labels.orValue({}))
+      message: the Database controller may delete the NetworkPolicy of a proxy or of allowedClients only
       reason: Forbidden
-    # What an administrator has changed, such as the type, may stay.
     - expression: >-
-        variables.kind != 'services' || object == null || ('regent.dev/proxy' in object.spec.?selector.orValue({}) &&
+        variables.kind != 'services' || object == null ||
+        ((variables.template || ['regent.dev/proxy', 'regent.dev/cluster'].exists(label, label in object.spec.?selector.orValue({}))) &&
         (oldObject == null ? object.spec.type == 'ClusterIP' && size(object.spec.?externalIPs.orValue([])) == 0
-        : object.spec.type == oldObject.spec.type && object.spec.?externalName == oldObject.spec.?externalName &&
+        : object.spec.?externalName == oldObject.spec.?externalName &&
         object.spec.?externalIPs == oldObject.spec.?externalIPs))
-      message: a Service of the Database controller must select proxies and stay inside the cluster
+      message: a Service of the Database controller must select proxies or members, and lead to no other address
       reason: Forbidden
     - expression: >-
         variables.kind != 'poddisruptionbudgets' || object == null || 'regent.dev/proxy' in object.spec.?selector.?matchLabels.orValue({})
@@ -78,7 +87,7 @@ spec:
       reason: Forbidden
     # Another type has Kubernetes put an account's token into it.
     - expression: >-
-        variables.kind != 'secrets' || variables.password || object.type.startsWith('servicebinding.io/') || object.type == 'Opaque'
+        variables.kind != 'secrets' || object == null || variables.password || object.type.startsWith('servicebinding.io/') || object.type == 'Opaque'
       message: who sees to databases may make Secrets for applications and stores only
       reason: Forbidden
     - expression: >-

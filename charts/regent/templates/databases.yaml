@@ -55,9 +55,20 @@ rules:
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [get]
+  # The Secret of a removed user.
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [delete]
+  # A new pod template is tried with a dry run. The admission policy refuses a real pod.
   - apiGroups: [""]
     resources: [pods]
-    verbs: [list]
+    verbs: [list, create]
+  {{- if not $namespace }}
+  # The zone of each member, for the status.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get]
+  {{- end }}
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [list, create, patch]
@@ -269,11 +280,13 @@ spec:
   validationActions: [Deny]
 ---
 # A manifest that is deleted by mistake deletes no database. A namespace that goes takes its databases along.
+# The policy outlives the release, as the databases do.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: {{ $name }}-protected
   labels: {{- $labels | nindent 4 }}
+  annotations: { helm.sh/resource-policy: keep }
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -291,6 +304,7 @@ kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: {{ $name }}-protected
   labels: {{- $labels | nindent 4 }}
+  annotations: { helm.sh/resource-policy: keep }
 spec:
   policyName: {{ $name }}-protected
   validationActions: [Deny]

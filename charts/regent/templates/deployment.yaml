@@ -29,6 +29,7 @@ spec:
     spec:
       serviceAccountName: {{ include "regent.serviceAccount" . }}
       automountServiceAccountToken: true
+      enableServiceLinks: false
       {{- if .Values.hostNetwork }}
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet

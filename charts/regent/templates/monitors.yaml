@@ -21,7 +21,7 @@ spec:
 {{- with .Values.metrics.podMonitor }}
 {{- if .enabled }}
 {{- $monitor := . }}
-{{- range $kind := ternary (list "agents" "proxies") (list "agents") (($.Values.databases).enabled | default false) }}
+{{- range $kind := ternary (list "agents" "proxies" "exporters") (list "agents") (($.Values.databases).enabled | default false) }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -43,6 +43,11 @@ spec:
     matchExpressions: [{ key: regent.dev/proxy, operator: Exists }]
   podMetricsEndpoints:
     - { port: status, interval: {{ $monitor.interval }} }
+  {{- else if eq $kind "exporters" }}
+  selector:
+    matchLabels: { regent.dev/inject: enabled, app.kubernetes.io/component: database }
+  podMetricsEndpoints:
+    - { port: exporter, interval: {{ $monitor.interval }} }
   {{- else }}
   selector:
     matchLabels: { regent.dev/inject: enabled }

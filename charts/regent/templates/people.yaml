@@ -26,6 +26,9 @@ rules:
   - apiGroups: [regent.dev]
     resources: [databases, backups]
     verbs: [get, list, watch, create, update, patch, delete]
+  - apiGroups: [regent.dev]
+    resources: [databases/scale]
+    verbs: [get, update, patch]
 ---
 # And how applications connect, and `kubectl regent`: passwords and ways into pods.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -37,6 +40,9 @@ rules:
   - apiGroups: [regent.dev]
     resources: [databases, backups]
     verbs: [get, list, watch, create, update, patch, delete]
+  - apiGroups: [regent.dev]
+    resources: [databases/scale]
+    verbs: [get, update, patch]
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, create]

@@ -193,6 +193,11 @@ impl View {
         desired >= 3 && self.members.iter().filter(has_copy).filter(|member| member.is_reachable_voter()).count() >= 3
     }
 
+    /// The other site's primary, if this cluster is its standby.
+    pub(crate) fn source(&self) -> Option<&Member> {
+        self.primary().filter(|primary| matches!(primary.standing.as_str(), "site" | "outside"))
+    }
+
     fn primary(&self) -> Option<&Member> {
         self.members.iter().find(|member| Some(member.id) == self.primary)
     }

@@ -179,9 +179,8 @@ impl Blueprint {
     }
 
     fn primary_service(&self, mark: &EpochMark) -> Object {
-        // The `routing` module sets the selector, which depends on the routing mode.
+        // The `routing` module sets the selector, which depends on the routing mode. The type of a client Service is the user's.
         let spec = json!({
-            "type": "ClusterIP",
             "ipFamilyPolicy": "PreferDualStack",
             "ports": [{ "name": "db", "port": self.port, "targetPort": self.port, "protocol": "TCP" }],
         });
@@ -191,16 +190,18 @@ impl Blueprint {
     }
 
     fn replicas_service(&self) -> Object {
-        let selector = json!({ names::CLUSTER: self.cluster.as_str(), names::ROLE: "replica" });
+        // The only member also serves the reads.
+        let role = if self.replicas == 1 { "primary" } else { "replica" };
+        let selector = json!({ names::CLUSTER: self.cluster.as_str(), names::ROLE: role });
         let ports = json!([{ "name": "db", "port": self.port, "targetPort": self.port, "protocol": "TCP" }]);
-        let spec = json!({ "type": "ClusterIP", "ipFamilyPolicy": "PreferDualStack", "selector": selector, "ports": ports });
+        let spec = json!({ "ipFamilyPolicy": "PreferDualStack", "selector": selector, "ports": ports });
         self.object(Kind::Service, self.cluster.replicas(), true, json!({ "spec": spec }))
     }
 
     fn router_service(&self) -> Object {
         let selector = json!({ names::CLUSTER: self.cluster.as_str() });
         let ports = json!([{ "name": "db", "port": self.port, "targetPort": names::ROUTER_PORT, "protocol": "TCP" }]);
-        let spec = json!({ "type": "ClusterIP", "ipFamilyPolicy": "PreferDualStack", "selector": selector, "ports": ports });
+        let spec = json!({ "ipFamilyPolicy": "PreferDualStack", "selector": selector, "ports": ports });
         self.object(Kind::Service, self.cluster.routers(), true, json!({ "spec": spec }))
     }
 

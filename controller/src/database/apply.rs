@@ -2,6 +2,8 @@
 
 mod snapshot;
 
+use std::time::Duration;
+
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
@@ -16,10 +18,14 @@ use super::backup::{Backup, BackupState};
 use super::connection::{Account, Credentials, secret};
 use super::kind::{Database, DatabaseStatus};
 use super::observe::{AgentClient, Observer};
+use super::observed::ObservedState;
 use super::passwords::in_cluster_secret;
 use super::plan::{FAST_REQUEUE, Plan, Step};
+use super::platform::Platform;
+use super::problem::Problem;
+use super::stored::{StatusWriter, Stored};
 use super::template::MANAGER;
-use super::{aliases, readiness, switchover};
+use super::{aliases, diagnosis, dry_run, live_parameters, readiness, switchover};
 use crate::client::{ApiError, call, find};
 use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
@@ -27,6 +33,10 @@ use crate::cluster::objects::Kind;
 use crate::cluster::secrets::{PROXY_TOKEN, new_password};
 pub use crate::compat::database_apply::*;
 use crate::names::{BadClusterName, ClusterName};
+
+/// An edited connection Secret takes effect within a minute.
+const MAX_REQUEUE: Duration = Duration::from_secs(50);
+const SUSPENDED_REQUEUE: Duration = Duration::from_secs(15);
 
 /// A failed reconcile. It is retried.
 #[derive(Debug, thiserror::Error)]
@@ -51,29 +61,76 @@ struct StepContext<'a> {
     namespace: &'a str,
     database: &'a Database,
     cluster: &'a ClusterName,
-    objects: Objects,
-    agents: AgentClient,
+    objects: &'a Objects,
+    agents: &'a AgentClient,
 }
 
 /// Observes one database, runs its plan and writes its status. Returns the requeue delay. It is safe to retry at any time.
-pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) -> Result<std::time::Duration, ReconcileError> {
-    let status = database.status.clone().filter(|status| status.observed_generation != readiness::UNOBSERVED);
-    let database = &Database { status, ..database.clone() };
-    let cluster = ClusterName::parse(&database.name_any())?;
-    let (observed, agents) = Box::pin(Observer::new(client, database, agent_port).observe(&cluster)).await?;
-    let now = Timestamp::now().to_string();
-    let mut plan = Box::pin(super::live_parameters::apply_and_plan(database, &observed, &agents, &now)).await;
-    let namespace = database.namespace().unwrap_or_default();
-    let objects = Objects::with_manager(MANAGER, client.clone(), &namespace);
-    let context = StepContext { client, namespace: &namespace, database, cluster: &cluster, objects, agents };
-    let mut stored = database.status.clone();
+pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) -> Result<Duration, ReconcileError> {
+    match Stored::read(client, database).await? {
+        Some(stored) => reconcile_stored(client, Stored { database: database.clone(), ..stored }, agent_port).await,
+        None => Ok(MAX_REQUEUE),
+    }
+}
+
+pub(super) async fn reconcile_stored(client: &Client, mut stored: Stored, agent_port: u16) -> Result<Duration, ReconcileError> {
+    stored.database.status.take_if(|status| status.observed_generation == readiness::UNOBSERVED);
+    let (database, spec, mut writer) = (&stored.database, &stored.spec, StatusWriter::new(client, &stored));
+    let (cluster, namespace) = (&ClusterName::parse(&database.name_any())?, &database.namespace().unwrap_or_default());
+    let (observer, objects) =
+        (&Observer::new(client, database, agent_port), &Objects::with_manager(MANAGER, client.clone(), namespace));
+    let (observed, agents, live) = &Box::pin(observer.observe_all(cluster)).await?;
+    let platform = Platform { client, observer, objects, agents, cluster, database, spec, observed, live };
+    let (mut progress, timestamp) = (Box::pin(platform.begin(&stored.status)).await, Timestamp::now());
+    let now = &timestamp.to_string();
+    if spec.suspend {
+        let mut plan = suspended_plan(database, observed, now);
+        diagnosis::explain(&mut plan, observed, live, timestamp);
+        writer.write((&plan.status, &progress.status), now, None).await?;
+        return Ok(SUSPENDED_REQUEUE);
+    }
+    let owns_name = observed.taken.is_empty();
+    let desired = if owns_name { Box::pin(platform.prepare(&mut progress)).await } else { database.clone() };
+    let mut plan = Box::pin(live_parameters::apply_and_plan(&desired, observed, agents, now)).await;
+    platform.adjust(&mut plan, &progress);
+    if let Err(problem) = Box::pin(dry_run::check(client, cluster.as_str(), observed, &mut plan)).await {
+        plan = plan.with_problem(&problem, now);
+    }
     if plan.steps.iter().any(Step::is_at_most_once) {
-        readiness::summarize(&mut plan.status, stored.as_ref(), &now);
         // A requested switchover, restore or upgrade must start at most once, so record it in the status before it runs. The
         // write fails if the Database has changed since it was read.
-        write_status(client, database, stored.as_ref(), &plan, database.resource_version()).await?;
-        stored = Some(plan.status.clone());
+        writer.write((&plan.status, &progress.status), now, database.resource_version()).await?;
     }
+    let mut plan = Box::pin(run_steps(&StepContext { client, namespace, database, cluster, objects, agents }, plan, now)).await?;
+    if owns_name {
+        Box::pin(platform.finish(&mut progress)).await;
+    }
+    progress.problems.extend(diagnosis::explain(&mut plan, observed, live, timestamp));
+    let conditions = database.status.as_ref().map_or(&[][..], |status| &status.conditions);
+    let mut plan = plan.with_problems(progress.problems, conditions, timestamp);
+    if observed.view.is_some() {
+        plan.status.audited = super::audit::report(observed.changes.clone(), &plan.status.audited, agents).await;
+    }
+    writer.write((&plan.status, &progress.status), now, None).await?;
+    Ok(plan.again.min(MAX_REQUEUE))
+}
+
+/// Updates only what was observed. Requests stay unprocessed until the Database is resumed.
+fn suspended_plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
+    let mut actual = database.clone();
+    actual.spec.running |= observed.view.is_some();
+    let mut plan = super::plan::plan(&actual, observed, now);
+    if let Some(stored) = database.status.clone() {
+        let DatabaseStatus { observed_generation, serving, copies, recovery, conditions, .. } = plan.status;
+        plan.status = DatabaseStatus { observed_generation, serving, copies, recovery, conditions, ..stored };
+    }
+    let message = "reconciliation is suspended, and failover continues: set suspend: false to apply changes";
+    plan.with_problem(&Problem::new("Suspended", message.to_owned()), now)
+}
+
+/// Runs the steps, and records their failures in the plan's status.
+async fn run_steps(context: &StepContext<'_>, mut plan: Plan, now: &str) -> Result<Plan, ApiError> {
+    let StepContext { database, namespace, .. } = *context;
     let mut halted = false;
     for step in plan.steps.clone() {
         // An at-most-once step runs even after a failure: it is already recorded, so no later reconcile would run it.
@@ -98,7 +155,7 @@ pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) ->
             Step::AddProxyToken if database.spec.proxy.is_none() => {}
             Step::Grow { .. } => {
                 let remedy = "its StorageClass needs allowVolumeExpansion and the quota must allow the size; or revert `storage`";
-                plan = plan.with_failure(&format!("{error}: {remedy}"), &now);
+                plan = plan.with_failure(&format!("{error}: {remedy}"), now);
             }
             // An empty user name means that the account has no Secret yet, and may not exist on the server. HTTP 422 confirms
             // that the account is missing, so record that. Other errors, such as those of an older agent, are retried later.
@@ -106,6 +163,10 @@ pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) ->
                 if matches!(&error, StepError::Agent(AgentError::Refused { status, .. }) if status.as_u16() == 422) {
                     plan = plan.with_missing_account(account);
                 }
+            }
+            Step::Renew { account, told: credentials, .. } if credentials.is_edited() && error.is_refusal() => {
+                let message = format!("the new password in Secret {} was refused: {error}", account.secret(&database.name_any()));
+                plan = plan.with_problem(&Problem::bad_secret(message), now);
             }
             Step::Save { backup, .. } => {
                 let state = BackupState { state: "Waiting".to_owned(), says: error.to_string(), ..BackupState::default() };
@@ -115,18 +176,13 @@ pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) ->
             // Skip the remaining steps. The StatefulSet is applied last, and is annotated with a hash of all objects. With that
             // hash in place, later reconciles would assume that the failed object was applied too.
             Step::Apply(_) | Step::Make(_) | Step::Publish(_) | Step::Delete(..) => {
-                plan = plan.with_failure(&error.to_string(), &now);
+                plan = plan.with_problem(&error.into_problem(), now);
                 halted = true;
             }
-            _ => plan = plan.with_failure(&error.to_string(), &now),
+            _ => plan = plan.with_failure(&error.to_string(), now),
         }
     }
-    if observed.view.is_some() {
-        plan.status.audited = super::audit::report(observed.changes, &plan.status.audited, &context.agents).await;
-    }
-    readiness::summarize(&mut plan.status, stored.as_ref(), &now);
-    write_status(client, database, stored.as_ref(), &plan, None).await?;
-    Ok(plan.again)
+    Ok(plan)
 }
 
 fn after_failed_switchover(mut plan: Plan, database: &Database, primary: String, error: &StepError) -> Plan {
@@ -139,7 +195,7 @@ fn after_failed_switchover(mut plan: Plan, database: &Database, primary: String,
 }
 
 /// The API server's message, without the machine-readable details.
-fn api_message(error: &ApiError) -> String {
+pub(super) fn api_message(error: &ApiError) -> String {
     match error {
         ApiError::Kube { what, source } => match &**source {
             kube::Error::Api(status) => format!("{what}: {}", status.message.lines().next().unwrap_or_default()),
@@ -149,39 +205,15 @@ fn api_message(error: &ApiError) -> String {
     }
 }
 
-/// `new` as a JSON merge patch on `old`: removed fields become null.
-fn merge_patch(old: &Value, mut new: Value) -> Value {
-    if let (Value::Object(old), Value::Object(new)) = (old, &mut new) {
-        for (name, before) in old {
-            let after = new.remove(name).map_or(Value::Null, |after| merge_patch(before, after));
-            new.insert(name.clone(), after);
+impl StepError {
+    fn into_problem(self) -> Problem {
+        match self {
+            // A quota or a missing permission is no fault of the spec.
+            Self::Api(error) if error.code() != Some(403) || error.to_string().contains("denied") => error.into(),
+            other => Problem::new("Refused", other.to_string()),
         }
     }
-    new
-}
 
-/// Writes the status if it has changed. If `resource_version` is set, the write fails unless the object still has it.
-async fn write_status(
-    client: &Client,
-    database: &Database,
-    stored: Option<&DatabaseStatus>,
-    plan: &Plan,
-    resource_version: Option<String>,
-) -> Result<(), ApiError> {
-    if stored == Some(&plan.status) {
-        return Ok(());
-    }
-    let api: Api<Database> = Api::namespaced(client.clone(), &database.namespace().unwrap_or_default());
-    let name = database.name_any();
-    let mut status = json!({ "status": aliases::add_to_status(merge_patch(&json!(stored), json!(plan.status))) });
-    if let Some(resource_version) = resource_version {
-        status["metadata"] = json!({ "resourceVersion": resource_version });
-    }
-    let (params, patch) = (PatchParams::default(), Patch::Merge(&status));
-    call(format!("write the status of Database {name}"), api.patch_status(&name, &params, &patch)).await.map(drop)
-}
-
-impl StepError {
     fn is_refusal(&self) -> bool {
         matches!(self, Self::Agent(AgentError::Refused { .. } | AgentError::NotReady(_) | AgentError::Stranger(_)))
     }
@@ -313,16 +345,4 @@ impl StepContext<'_> {
 
 fn switchover_request(to: Option<String>) -> Value {
     json!(requests::ChangePrimary { to, ..Default::default() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn merge_patch_sets_removed_fields_to_null() {
-        let (old, new) = (json!({ "a": 1, "b": { "c": 1, "d": 2 }, "e": [1] }), json!({ "b": { "c": 3 }, "e": [] }));
-        assert_eq!(merge_patch(&old, new), json!({ "a": null, "b": { "c": 3, "d": null }, "e": [] }));
-        assert_eq!(merge_patch(&Value::Null, json!({ "a": 1 })), json!({ "a": 1 }));
-    }
 }

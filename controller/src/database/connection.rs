@@ -49,7 +49,7 @@ pub enum Account {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {
     pub user: String,
-    /// The current password.
+    /// The current password. Empty if a user has overwritten it, whose value is then in `next`.
     pub password: String,
     /// The pending password; see [`NEXT_PASSWORD`].
     pub next: Option<String>,
@@ -116,16 +116,16 @@ fn secret_data(
     namespace: &str,
     cluster: &ClusterName,
     engine: Engine,
-    creds: &Credentials,
+    (creds, database): (&Credentials, &str),
     proxy: Option<&str>,
 ) -> BTreeMap<&'static str, String> {
-    let (host, port, app) = (format!("{}.{namespace}.svc", cluster.primary()), engine.port(), names::APPLICATION);
+    let (host, port) = (format!("{}.{namespace}.svc", cluster.primary()), engine.port());
     let (scheme, driver) = match engine {
         Engine::Postgres => ("postgresql", "postgresql"),
         Engine::Mysql => ("mysql", "mysql"),
         Engine::Mariadb => ("mysql", "mariadb"),
     };
-    let (user, encoded) = (&creds.user, utf8_percent_encode(&creds.password, RESERVED));
+    let [user, encoded, app] = [&creds.user, &creds.password, database].map(|text| utf8_percent_encode(text, RESERVED));
     let uri = |host: &str| format!("{scheme}://{user}:{encoded}@{host}:{port}/{app}");
     let jdbc_uri = |host: &str| format!("jdbc:{driver}://{host}:{port}/{app}?user={user}&password={encoded}");
     let mut data = BTreeMap::from([
@@ -136,10 +136,10 @@ fn secret_data(
         ("read-host", format!("{}.{namespace}.svc", cluster.replicas())),
         ("host", host),
         ("port", port.to_string()),
-        ("user", user.clone()),
-        ("username", user.clone()),
+        ("user", creds.user.clone()),
+        ("username", creds.user.clone()),
         ("password", creds.password.clone()),
-        ("database", app.to_owned()),
+        ("database", database.to_owned()),
     ]);
     if let Some(host) = proxy {
         data.extend([(PROXY_HOST, host.to_owned()), ("proxy-uri", uri(host)), ("proxy-jdbc-uri", jdbc_uri(host))]);
@@ -151,10 +151,25 @@ fn secret_data(
 /// An account's connection Secret. The Database owns it.
 #[must_use]
 pub fn secret(database: &Database, cluster: &ClusterName, account: Account, creds: &Credentials) -> Object {
+    render(database, cluster, (&account.secret(cluster.as_str()), names::APPLICATION), creds)
+}
+
+/// The password in a published JDBC URI.
+pub(super) fn password_in(jdbc_uri: &str) -> Option<String> {
+    let encoded = jdbc_uri.split('&').find_map(|parameter| parameter.strip_prefix("password="))?;
+    percent_encoding::percent_decode_str(encoded).decode_utf8().ok().map(Into::into)
+}
+
+/// The connection Secret `name`, whose URIs open `default_database`.
+pub(super) fn render(
+    database: &Database,
+    cluster: &ClusterName,
+    (name, default_database): (&str, &str),
+    creds: &Credentials,
+) -> Object {
     let namespace = database.metadata.namespace.as_deref().unwrap_or_default();
-    let content = secret_data(namespace, cluster, database.spec.engine, creds, super::proxy::host(database));
+    let content = secret_data(namespace, cluster, database.spec.engine, (creds, default_database), super::proxy::host(database));
     let kind = format!("servicebinding.io/{}", content["type"]);
-    let name = account.secret(cluster.as_str());
     let body = json!({
         "apiVersion": "v1", "kind": "Secret", "type": kind,
         "metadata": {
@@ -166,7 +181,7 @@ pub fn secret(database: &Database, cluster: &ClusterName, account: Account, cred
         // Use `data`: with `stringData`, a key that a later apply omits would stay in the Secret.
         "data": content.into_iter().map(|(key, value)| (key, ByteString(value.into_bytes()))).collect::<BTreeMap<_, _>>(),
     });
-    Object { kind: Kind::Secret, name, body }
+    Object { kind: Kind::Secret, name: name.to_owned(), body }
 }
 
 #[cfg(test)]
@@ -177,9 +192,10 @@ mod tests {
     fn password_is_percent_encoded_in_uris() {
         let cluster = ClusterName::parse("shop").unwrap();
         let creds = Credentials { user: "app".to_owned(), password: "a/b@c:d?é-1".to_owned(), ..Credentials::default() };
-        let content = secret_data("prod", &cluster, Engine::Postgres, &creds, None);
+        let content = secret_data("prod", &cluster, Engine::Postgres, (&creds, "app"), None);
         assert_eq!(content["uri"], "postgresql://app:a%2Fb%40c%3Ad%3F%C3%A9-1@shop-primary.prod.svc:5432/app");
         assert_eq!(content["password"], "a/b@c:d?é-1");
+        assert_eq!(password_in(&content["jdbc-uri"]), Some(creds.password));
         assert!(content["jdbc-uri"].ends_with("&password=a%2Fb%40c%3Ad%3F%C3%A9-1") && !content.contains_key(NEXT_PASSWORD));
     }
 }

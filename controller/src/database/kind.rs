@@ -13,6 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::platform;
 use super::proxy::spec::{ProxySpec, ProxyStatus};
 use super::service_account::ServiceAccountSpec;
 use super::witness::WitnessSpec;
@@ -27,6 +28,7 @@ use crate::inject::NotificationTarget;
     namespaced,
     status = "DatabaseStatus",
     doc = "A MySQL, MariaDB or PostgreSQL database that survives the loss of a node.",
+    scale(spec_replicas_path = ".spec.members", status_replicas_path = ".status.members"),
     category = "all",
     annotation("helm.sh/resource-policy", "keep"),
     printcolumn(name = "Engine", type_ = "string", json_path = ".spec.engine"),
@@ -71,6 +73,19 @@ use crate::inject::NotificationTarget;
         .message("backups have one repository: remove `backup.store` or `backup.claim`"),
     validation = Rule::new("self.engine != 'mysql' || !has(self.backup) || !has(self.backup.method) || self.backup.method == 'copy'")
         .message("MySQL cannot stream a backup: set `backup.scratch` to keep the copy off the data volume"),
+    validation = Rule::new("!has(self.databases) || self.databases.all(each, !has(each.owner) || \
+        (has(self.users) && self.users.exists(user, user.name == each.owner)))")
+        .message("the owner of each database must be an entry of `users`"),
+    validation = Rule::new("self.engine == 'postgres' || !has(self.databases) || self.databases.all(each, !has(each.extensions))")
+        .message("only PostgreSQL has extensions"),
+    validation = Rule::new("!has(self.cpuLimit) || quantity(self.cpuLimit).compareTo(quantity(self.cpu)) >= 0")
+        .message("cpuLimit cannot be below cpu"),
+    validation = Rule::new("!self.?site.?bootstrapAsStandby.orValue(false) || has(self.site.peerSecret)")
+        .message("a standby needs site.peerSecret: a copy of the active Database's Secret NAME-site"),
+    validation = Rule::new("!self.?site.?bootstrapAsStandby.orValue(false) || oldSelf.?site.?bootstrapAsStandby.orValue(false)")
+        .message("bootstrapAsStandby applies only at creation: create another Database"),
+    validation = Rule::new("!self.?site.?peerSecret.hasValue() || !has(self.from)")
+        .message("a Database has one source: remove `from` or site.peerSecret"),
     validation = Rule::new("!has(self.witness) || self.members == 2")
         .message("a witness is the third vote of two members: set `members: 2`, or remove `witness`"),
     validation = Rule::new("has(self.witness) || !has(oldSelf.witness) || self.members >= 3")
@@ -81,7 +96,7 @@ use crate::inject::NotificationTarget;
         .message("the witness's volume cannot change: keep its `storage` and `storageClass`")
 )]
 #[serde(rename_all = "camelCase")]
-#[schemars(transform = super::aliases::add_to_schema)]
+#[schemars(transform = super::aliases::add_to_schema, transform = platform::add_to_schema::<platform::spec::PlatformSpec>)]
 pub struct DatabaseSpec {
     /// Database engine: mysql, mariadb or postgres. Immutable.
     #[x_kube(validation = Rule::new("self == oldSelf").message("the engine cannot change: create another Database"))]
@@ -177,8 +192,8 @@ pub struct DatabaseSpec {
     /// Then set done, which deletes the pre-restore data, or undo. A value set at creation is ignored. See status.restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_to: Option<String>,
-    /// Merged into the pod template: {spec: {tolerations: […]}, metadata: {annotations: {…}}}. Users who cannot create pods in
-    /// the namespace may only set scheduling fields.
+    /// Merged into the pod template: {spec: {tolerations: […]}}. Containers, variables and volumes merge by name. Users who cannot
+    /// create pods in the namespace may only set scheduling fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "free_form_object")]
     pub pod: Option<Value>,
@@ -212,7 +227,7 @@ pub enum Durability {
 /// The observed state of the database.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(transform = super::aliases::add_to_schema)]
+#[schemars(transform = super::aliases::add_to_schema, transform = platform::add_to_schema::<platform::status::PlatformStatus>)]
 pub struct DatabaseStatus {
     /// The generation of `spec` that this status describes.
     #[serde(default)]

@@ -13,8 +13,10 @@ use serde_json::{Value, json};
 
 use super::kind::Database;
 use super::observe::AgentClient;
-use super::observed::ObservedState;
-use super::plan::{Plan, keeps_pods, plan, running_primary};
+use super::observed::{ObservedState, ObservedStatefulSet};
+use super::plan::{Plan, Step, keeps_pods, plan, running_primary, synced_pods};
+use super::problem::Problem;
+use super::template::image;
 use super::tune::Tuned;
 use crate::cluster::agents::CALL_TIMEOUT;
 
@@ -26,7 +28,9 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 enum Delivery {
     Live,
     NewPods,
-    /// The servers refuse the values, or could not be asked. The pods stay as they are.
+    /// The servers refuse the values. The pods stay as they are.
+    Invalid(String),
+    /// The servers could not be asked. The pods stay as they are.
     Failed(String),
 }
 
@@ -81,7 +85,12 @@ pub(super) async fn apply_and_plan(database: &Database, observed: &ObservedState
     unchanged.spec.settings.clone_from(&set.had.settings);
     // New memory limits come with new cache sizes, which the old pods must not get.
     let may_be_live = tuned.values != set.had.settings && parameters.can_be_live() && keeps_pods(&unchanged, observed, now);
-    let delivery = match observed.view.as_ref().and_then(running_primary) {
+    let delivery = match observed
+        .view
+        .as_ref()
+        .and_then(|view| running_primary(view).or_else(|| view.source().and_then(|_| synced_pods(view).next())))
+    {
+        Some(pod) if !may_be_live && let Some(reason) = refusal(agents, pod, database, set).await => Delivery::Invalid(reason),
         Some(pod) => deliver(agents, pod, &parameters, may_be_live).await,
         // A failover must not start a rollout. But a new value may be the repair for servers that do not start.
         None if may_be_live && earlier == tuned.told => Delivery::Live,
@@ -90,6 +99,11 @@ pub(super) async fn apply_and_plan(database: &Database, observed: &ObservedState
     let mut plan = plan(if delivery == Delivery::NewPods { database } else { &unchanged }, observed, now);
     plan.status.settings = tuned.told;
     match delivery {
+        Delivery::Invalid(reason) => {
+            // The rest of the change may depend on the refused values, as a smaller memory limit does on the cache size.
+            plan.steps.retain(|step| may_be_live || !matches!(step, Step::Apply(_) | Step::MakeWay { .. } | Step::Scale { .. }));
+            plan.with_problem(&Problem::invalid(format!("settings: {reason}")), now)
+        }
         Delivery::Failed(reason) => plan.with_failure(&format!("settings: {reason}"), now),
         _ => plan,
     }
@@ -104,35 +118,47 @@ async fn deliver(agents: &AgentClient, pod: &str, parameters: &Parameters, may_b
         _ if may_be_live => return Delivery::Failed(format!("the agent of {pod} does not report the configuration")),
         _ => return Delivery::NewPods,
     };
-    let post = async |body: &Value, dry_run: bool| {
-        let path = format!("{CHANGE_PATH}&dry_run={dry_run}");
-        match agents.send(pod, Request { method: Method::POST, body: Some(body), ..Request::get(&path) }, CHANGE_TIMEOUT).await {
-            Ok(reply) => judge(reply.status, &reply.json().unwrap_or_default()),
-            Err(error) => Delivery::Failed(error.to_string()),
-        }
-    };
     if may_be_live {
         let Some(change) = parameters.change(&current, true) else { return Delivery::Live };
-        match post(&change, true).await {
-            Delivery::Live => return post(&change, false).await,
+        match post(agents, pod, &change, true).await {
+            Delivery::Live => return post(agents, pod, &change, false).await,
             Delivery::NewPods => {}
             failed => return failed,
         }
     }
     // Values that were applied live would override the template's. The next reconcile repeats a failed removal.
     if let Some(change) = parameters.change(&current, false)
-        && let Delivery::Failed(reason) = post(&change, false).await
+        && let Delivery::Failed(reason) | Delivery::Invalid(reason) = post(agents, pod, &change, false).await
     {
         tracing::warn!(reason, pod, "outdated parameters stay in the cluster configuration");
     }
     Delivery::NewPods
 }
 
+/// Why the running servers refuse the user's new values. They cannot judge for another image.
+async fn refusal(agents: &AgentClient, pod: &str, database: &Database, set: &ObservedStatefulSet) -> Option<String> {
+    let (spec, in_template) = (&database.spec, by_key(&set.had.settings));
+    let mut new = by_key(&spec.settings);
+    new.retain(|key, value| in_template.get(key) != Some(value));
+    if new.is_empty() || set.image != format!("{}:{}", image(spec), spec.version.as_ref().unwrap_or(&set.version)) {
+        return None;
+    }
+    if let Delivery::Invalid(reason) = post(agents, pod, &json!({ "set": new }), true).await { Some(reason) } else { None }
+}
+
+async fn post(agents: &AgentClient, pod: &str, body: &Value, dry_run: bool) -> Delivery {
+    let path = format!("{CHANGE_PATH}&dry_run={dry_run}");
+    match agents.send(pod, Request { method: Method::POST, body: Some(body), ..Request::get(&path) }, CHANGE_TIMEOUT).await {
+        Ok(reply) => judge(reply.status, &reply.json().unwrap_or_default()),
+        Err(error) => Delivery::Failed(error.to_string()),
+    }
+}
+
 fn judge(status: StatusCode, reply: &Value) -> Delivery {
     match status {
         StatusCode::OK if reply["needs_restart"][0].is_null() => Delivery::Live,
         _ if reply["code"] == regent_core::Reason::ConfigInvalid.code() => {
-            Delivery::Failed(reply["error"].as_str().unwrap_or_default().to_owned())
+            Delivery::Invalid(reply["error"].as_str().unwrap_or_default().to_owned())
         }
         // The change needs a restart, host access or newer agents.
         StatusCode::OK | StatusCode::CONFLICT | StatusCode::UNPROCESSABLE_ENTITY => Delivery::NewPods,

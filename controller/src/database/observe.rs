@@ -37,6 +37,24 @@ use crate::cluster::secrets::new_password;
 pub use crate::compat::database_observe::*;
 use crate::names::{self, ClusterName};
 
+/// The objects from which an [`ObservedState`] was derived.
+#[derive(Default)]
+pub(super) struct LiveObjects {
+    set: serde_json::Value,
+    /// Without the witness's.
+    pub(super) pods: Vec<Pod>,
+    pub(super) cluster_secret: Option<Secret>,
+    /// Read only while a pod is pending.
+    pub(super) mount_errors: Vec<Event>,
+}
+
+impl LiveObjects {
+    /// The members' pod template, or null.
+    pub(super) fn template(&self) -> &serde_json::Value {
+        &self.set["spec"]["template"]
+    }
+}
+
 pub struct Observer<'a> {
     client: &'a Client,
     namespace: String,
@@ -53,6 +71,10 @@ impl<'a> Observer<'a> {
 
     /// Returns all state that planning needs, and a client for the agents.
     pub async fn observe(&self, cluster: &ClusterName) -> Result<(ObservedState, AgentClient), ApiError> {
+        Box::pin(self.observe_all(cluster)).await.map(|(observed, agents, _)| (observed, agents))
+    }
+
+    pub(super) async fn observe_all(&self, cluster: &ClusterName) -> Result<(ObservedState, AgentClient, LiveObjects), ApiError> {
         let name = cluster.as_str();
         let set = self.get::<StatefulSet>(name).await?;
         let mut secrets = Vec::new();
@@ -88,7 +110,11 @@ impl<'a> Observer<'a> {
             conflicts
         };
         if !conflicts.is_empty() {
-            return Ok((ObservedState { taken: conflicts, ..ObservedState::default() }, AgentClient::empty(self.agent_port)));
+            return Ok((
+                ObservedState { taken: conflicts, ..ObservedState::default() },
+                AgentClient::empty(self.agent_port),
+                LiveObjects::default(),
+            ));
         }
         let mut claims = self.list::<PersistentVolumeClaim>(&params).await?;
         claims.retain(|claim| !names::is_witness(claim.labels()));
@@ -126,7 +152,7 @@ impl<'a> Observer<'a> {
             Some(pod) => agents.backup_status(&pod).await,
             None => None,
         };
-        let set = set.as_ref().map(ObservedStatefulSet::of);
+        let (live_set, set) = (serde_json::json!(set), set.as_ref().map(ObservedStatefulSet::of));
         let is_restoring = restore::is_pending(self.database) || set.as_ref().is_some_and(|set| set.older.is_some());
         let restores = if is_restoring { agents.restore_reports().await } else { BTreeMap::new() };
         let lacks_pods =
@@ -171,7 +197,16 @@ impl<'a> Observer<'a> {
             told: secrets.iter().map(|(account, secret)| (*account, credentials(secret))).collect(),
             trouble: problem,
         };
-        Ok((observed, agents))
+        let mount_errors = self.mount_errors(&pods).await;
+        Ok((observed, agents, LiveObjects { set: live_set, pods, cluster_secret: secret, mount_errors }))
+    }
+
+    /// Only Events show why a volume cannot be mounted. They are read on a best-effort basis.
+    async fn mount_errors(&self, pods: &[Pod]) -> Vec<Event> {
+        if pods.iter().all(|pod| super::diagnosis::phase(pod) != Some("Pending")) {
+            return Vec::new();
+        }
+        self.list(&ListParams::default().fields("involvedObject.kind=Pod,reason=FailedMount")).await.unwrap_or_default()
     }
 
     /// Claims that pods with these ordinals would mount by name, but that do not belong to the cluster `name`.
@@ -216,7 +251,7 @@ impl<'a> Observer<'a> {
     }
 
     /// Whether the object was created for this Database, or left over from an earlier one with its name.
-    fn is_ours(&self, object: &ObjectMeta) -> bool {
+    pub(super) fn is_ours(&self, object: &ObjectMeta) -> bool {
         let labels = object.labels.as_ref();
         let is_managed = labels.and_then(|labels| labels.get(names::MANAGED_BY)).is_some_and(|manager| manager == MANAGER);
         let owners = object.owner_references.as_deref().unwrap_or_default();
@@ -306,7 +341,7 @@ impl<'a> Observer<'a> {
             .then(|| format!("there is no ConfigMap {name} with the initial schema: create it so that the servers can start")))
     }
 
-    async fn get<K>(&self, name: &str) -> Result<Option<K>, ApiError>
+    pub(super) async fn get<K>(&self, name: &str) -> Result<Option<K>, ApiError>
     where
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug,
     {
@@ -332,17 +367,26 @@ fn foreign_pods(name: &str, pods: &[Pod]) -> Vec<String> {
     pods.iter().filter(is_foreign).map(|pod| format!("Pod {}", pod.name_any())).collect()
 }
 
-fn secret_value(secret: &Secret, key: &str) -> Option<String> {
+pub(super) fn secret_value(secret: &Secret, key: &str) -> Option<String> {
     String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok()
 }
 
-fn credentials(secret: &Secret) -> Credentials {
+pub(super) fn credentials(secret: &Secret) -> Credentials {
     let value = |key: &str| secret_value(secret, key).unwrap_or_default();
     let annotation = |name: &str| secret.annotations().get(name).cloned().unwrap_or_default();
+    let pending = secret_value(secret, connection::NEXT_PASSWORD).filter(|next| !next.is_empty());
+    // The JDBC URI still has the password that the controller published.
+    let (password, next) = match (value("password"), connection::password_in(&value("jdbc-uri"))) {
+        (edited, Some(published)) if edited != published => {
+            let edited = edited.trim_end_matches(['\r', '\n']);
+            (String::new(), Some(if edited.is_empty() { published } else { edited.to_owned() }))
+        }
+        (password, _) => (password, pending),
+    };
     Credentials {
         user: value("user"),
-        password: value("password"),
-        next: secret_value(secret, connection::NEXT_PASSWORD).filter(|next| !next.is_empty()),
+        password,
+        next,
         asked: annotation(connection::ROTATION_REQUEST),
         old_until: Some(annotation(connection::OLD_UNTIL)).filter(|until| !until.is_empty()),
         began: annotation(connection::CLUSTER_PASSWORD_HASH),

@@ -272,7 +272,11 @@ pub fn pod_problem(pods: &[Pod]) -> Option<String> {
                 stuck
                     .map(|(container, waiting)| {
                         let lacks_image = waiting.reason.as_deref().is_some_and(|reason| reason.contains("Image"));
-                        let remedy = if lacks_image { ": correct `version` or `image`, or let the node pull it" } else { "" };
+                        let remedy = match waiting.reason.as_deref() {
+                            _ if lacks_image => ": correct `version` or `image`, or let the node pull it".to_owned(),
+                            Some("CrashLoopBackOff") => format!(": see kubectl logs {name} -c {} --previous", container.name),
+                            _ => String::new(),
+                        };
                         format!(
                             "pod {name}, container {}: {}{remedy}",
                             container.name,

@@ -24,7 +24,7 @@ const MAX_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(24 * 366);
 /// The request value that expires old passwords immediately.
 const EXPIRE_NOW: &str = "now";
 /// How long an old password stays valid by default.
-const DEFAULT_GRACE_S: u64 = 24 * 3600;
+pub(super) const DEFAULT_GRACE_S: u64 = 24 * 3600;
 
 /// Why an account that `status.accounts` lists has no Secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +48,10 @@ fn account_step(database: &Database, cluster: &ClusterName, observed: &ObservedS
     let incarnation = observed.view.as_ref().map_or(0, |view| view.life);
     let cluster_password_hash = observed.password.as_deref().map(fingerprint).unwrap_or_default();
     let recorded = database.status.as_ref().and_then(|status| status.accounts.get(account.user()));
+    let pod = observed.view.as_ref().and_then(running_primary).map(str::to_owned);
+    if let Some(edited) = creds.filter(|creds| creds.is_edited()) {
+        return Some(Step::Renew { pod: pod?, account, told: edited.clone(), keep_s: 0 });
+    }
     if creds.is_none()
         && recorded.is_some_and(|entry| MissingSecret::from_status(entry) == MissingSecret::Deleted)
         && !in_cluster_secret(account)
@@ -67,8 +71,9 @@ fn account_step(database: &Database, cluster: &ClusterName, observed: &ObservedS
     if let Some(password) = cluster_password.filter(|password| creds.is_none_or(|creds| !creds.is_based_on(password))) {
         let (user, password, cluster_password_hash) = (account.user().to_owned(), password.clone(), fingerprint(password));
         // With PostgreSQL, rotations alternate the application's user name between `app` and `app_2`. Only the server knows which
-        // name is active. So set the password again, because the agent replies with the active name.
-        let next = (database.spec.engine == Engine::Postgres).then(|| password.clone());
+        // name is active. So set the password again, because the agent replies with the active name. A password that a user
+        // has written into the cluster's Secret must be set on any engine.
+        let next = (database.spec.engine == Engine::Postgres || creds.is_some()).then(|| password.clone());
         return publish(&Credentials {
             user,
             password,
@@ -84,7 +89,6 @@ fn account_step(database: &Database, cluster: &ClusterName, observed: &ObservedS
         let user = account.user().to_owned();
         return publish(&Credentials { user, password: generated, asked: request.to_owned(), ..Credentials::default() });
     }
-    let pod = observed.view.as_ref().and_then(running_primary).map(str::to_owned);
     let Some(creds) = creds else {
         if account == Account::Application || recorded.is_some() {
             return None;
@@ -131,12 +135,12 @@ pub(super) fn starts_empty(database: &Database, observed: &ObservedState) -> boo
     observed.set.is_none() && observed.claims.is_empty() && database.spec.from.is_none()
 }
 
-fn rotation_request(database: &Database) -> &str {
+pub(super) fn rotation_request(database: &Database) -> &str {
     database.metadata.annotations.as_ref().and_then(|all| all.get(ROTATION_REQUEST)).map_or("", String::as_str)
 }
 
 /// Parses how many seconds old passwords stay valid: `24h`, `now`. A suffix after `/` only makes the request distinct.
-fn parse_grace_period(request: &str) -> Result<u64, String> {
+pub(super) fn parse_grace_period(request: &str) -> Result<u64, String> {
     let text = request.split('/').next().unwrap_or_default().trim();
     if text == EXPIRE_NOW {
         return Ok(0);
@@ -207,6 +211,11 @@ impl MissingSecret {
 }
 
 impl Credentials {
+    /// Whether a user has changed the Secret's key `password`.
+    pub(super) fn is_edited(&self) -> bool {
+        !self.user.is_empty() && self.password.is_empty() && self.next.is_some()
+    }
+
     /// Whether these credentials derive from `password`, the one in the cluster's Secret. False after that Secret is regenerated.
     fn is_based_on(&self, password: &str) -> bool {
         if self.began.is_empty() { self.password == password } else { self.began == fingerprint(password) }

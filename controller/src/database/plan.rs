@@ -237,6 +237,7 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
     // `Recoverable` is skipped if the user disabled backups.
     let order: &[usize] = match (is_blocked, !database.backups_disabled() && spec.running) {
         (true, _) => &[2, 0, 1],
+        _ if matches!(checks[0].1, Err(("Standby", _))) => &[2, 1, 0],
         (false, false) => &[0, 2, 1],
         (false, true) => &[0, 2, 1, 3],
     };
@@ -248,7 +249,6 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
         .or(upgrade)
         .or_else(|| size::warning(database, observed))
         .or_else(|| schedule::warning(database, observed));
-    let summary = summary.or_else(|| colocation_warning(database, observed));
     let summary = [summary, disposal::warning(database, observed, timestamp)]
         .into_iter()
         .flatten()
@@ -383,7 +383,7 @@ fn render_input(database: &Database, observed: &ObservedState, version: &str) ->
 /// The primary's pod, while its server runs. [`serving::writable_pod`] tells whether it takes writes.
 pub(super) fn running_primary(view: &View) -> Option<&str> {
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
-    (primary.state == "running").then_some(primary.name.as_str())
+    (primary.state == "running" && view.source().is_none()).then_some(primary.name.as_str())
 }
 
 /// The pods of the streaming replicas and of the running primary.
@@ -404,7 +404,8 @@ fn check_redundant(database: &Database, observed: &ObservedState, copies: usize)
             Err(("TwoMembers", "with two members the loss of one stops writes: set members: 3, or witness: {}".to_owned()))
         }
         () if copies < desired => Err(("MemberMissing", format!("{copies} of {desired} members have all data"))),
-        () => witness::check_voting(database, observed),
+        () => witness::check_voting(database, observed)
+            .and_then(|()| colocation_warning(database, observed).map_or(Ok(()), |message| Err(("SharedNode", message)))),
     }
 }
 
@@ -459,7 +460,7 @@ fn check_settled(database: &Database, observed: &ObservedState, steps: &[Step], 
                 return Err(("WaitsForCopies", message));
             }
             let progress = || match set.partition {
-                0 => "pods are being started or replaced one at a time, or a node is down".to_owned(),
+                0 => "pods are being started or replaced one at a time".to_owned(),
                 first => format!(
                     "pod {0}-{first} was updated first, and the others wait until it has caught up: see kubectl logs \
                      {0}-{first} -c regent-agent",

@@ -61,7 +61,12 @@ pub(super) fn plan(database: &Database, observed: &ObservedState, now: &str) -> 
     let desired = fixed.into_iter().chain(deployment(database, spec, observed, now));
     let steps: Vec<Step> = desired.filter(differs).map(Step::Apply).collect();
     let is_published = observed.told.keys().all(|account| observed.proxy.published.contains(account));
-    if steps.is_empty() && is_published && existing.get(&Kind::Deployment).map_or(!database.spec.running, is_rolled_out) {
+    // A standby has no primary for proxies to lead to.
+    let is_standby = observed.view.as_ref().is_some_and(|view| view.source().is_some());
+    if steps.is_empty()
+        && is_published
+        && (is_standby || existing.get(&Kind::Deployment).map_or(!database.spec.running, is_rolled_out))
+    {
         return (steps, Ok(()));
     }
     let message = format!("not every proxy is updated and ready: see kubectl describe deployment,pod -l {LABEL}=");

@@ -14,7 +14,7 @@ pub(crate) const UNOBSERVED: i64 = -1;
 const PENDING_MESSAGE: &str = "waiting for the Database named in spec.database to run";
 const SUMMARY_TYPES: [&str; 3] = ["Ready", "Reconciling", "Stalled"];
 /// Reasons for waits that the user chose. They can last for days, so they count as Ready and do not hold up a deployment.
-const USER_WAIT_REASONS: [&str; 3] = ["WaitsForWindow", "WaitsForWord", "UpgradeWaits"];
+const USER_WAIT_REASONS: [&str; 4] = ["Suspended", "WaitsForWindow", "WaitsForWord", "UpgradeWaits"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Health {
@@ -32,6 +32,12 @@ pub(super) fn default_statuses() -> [Value; 2] {
 /// Derives Ready, Reconciling and Stalled from the rest of `status`. `stored` supplies the transition times.
 pub(super) fn summarize(status: &mut DatabaseStatus, stored: Option<&DatabaseStatus>, now: &str) {
     status.conditions.retain(|condition| !SUMMARY_TYPES.contains(&condition.type_.as_str()));
+    // A failed step changes a condition after planning. With a new time, each write would trigger the next reconcile.
+    for before in stored.iter().flat_map(|stored| &stored.conditions) {
+        for same in status.conditions.iter_mut().filter(|each| each.type_ == before.type_ && each.status == before.status) {
+            same.last_transition_time.clone_from(&before.last_transition_time);
+        }
+    }
     let summary = conditions(overall_health(status), stored.map_or(&[], |stored| &stored.conditions), now);
     status.conditions.extend(summary);
 }
@@ -46,12 +52,18 @@ fn overall_health(status: &DatabaseStatus) -> (Health, &str, &str) {
     [Health::Stalled, Health::Reconciling, Health::Ready].into_iter().find_map(first).unwrap_or((Health::Ready, "AsWanted", ""))
 }
 
+/// Whether only the user can resolve this reason of a false `Settled`.
+pub(super) fn is_stalled(reason: &str) -> bool {
+    BLOCKING_REASONS.contains(&reason)
+        || matches!(reason, "QuotaExceeded" | "InvalidSpec" | "EntryFailed" | "SecretUnusable" | "PodStuck" | "ServerFails")
+}
+
 /// How a false condition affects overall health. A failing backup is left to alerts: applications can still be deployed.
 fn health_impact(condition: &Condition) -> Option<Health> {
     match (condition.type_.as_str(), condition.reason.as_str()) {
-        ("Settled", reason) if BLOCKING_REASONS.contains(&reason) || reason == "QuotaExceeded" => Some(Health::Stalled),
+        ("Settled", reason) if is_stalled(reason) => Some(Health::Stalled),
         ("Settled", reason) if USER_WAIT_REASONS.contains(&reason) => Some(Health::Ready),
-        ("Serving", "Sleeping") => Some(Health::Ready),
+        ("Serving", "Sleeping" | "Standby") => Some(Health::Ready),
         ("Serving" | "Settled", _) | ("Redundant", "MemberMissing" | "WitnessMissing") => Some(Health::Reconciling),
         _ => None,
     }

@@ -117,7 +117,12 @@ pub(super) fn refuse_version_change(
 /// The server version that last ran on the data; empty if none has. `None` if an older controller did not record it.
 pub(super) fn data_version(database: &Database, observed: &ObservedState) -> Option<String> {
     let running = observed.view.as_ref().and_then(|view| {
-        let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
+        // A standby's version is that of its first pod, which an upgrade replaces last.
+        let first = format!("{}-0", name(database));
+        let primary = view
+            .members
+            .iter()
+            .rfind(|member| if view.source().is_some() { member.name == first } else { Some(member.id) == view.primary })?;
         Some(primary.version.clone()).filter(|version| !version.is_empty())
     });
     running.or_else(|| database.status.as_ref()?.data_version.clone()).or_else(|| {
@@ -188,7 +193,9 @@ fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) ->
     // Older servers cannot replicate from a newer primary, so during an upgrade an unsynced pod is always replaceable.
     let has_old_image = observed.set.as_ref().is_some_and(|set| set.older.is_some());
     let is_upgrading = has_old_image || database.status.as_ref().is_some_and(|status| status.upgrade.is_some());
-    if is_upgrading && observed.view.is_some() && !is_pod_synced(database, observed, ordinal) {
+    // On a standby, new pods may be what lets the members replicate.
+    let is_standby = observed.view.as_ref().is_some_and(|view| view.source().is_some());
+    if (is_upgrading || is_standby) && observed.view.is_some() && !is_pod_synced(database, observed, ordinal) {
         return Vec::new();
     }
     let pods = scale::pod_count(database, observed);
@@ -205,7 +212,7 @@ fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) ->
 /// Whether a primary is running. A stalled primary counts, because it may recover. If no agent replies, the pods' role labels
 /// decide, because the agents may be unreachable only for the controller.
 fn has_running_primary(observed: &ObservedState) -> bool {
-    observed.view.as_ref().map_or(observed.has_primary, |view| running_primary(view).is_some())
+    observed.view.as_ref().map_or(observed.has_primary, |view| running_primary(view).is_some() || view.source().is_some())
 }
 
 /// Why the next pod is not replaced yet. `None` once the partition includes it, because it may already be terminating.

@@ -16,12 +16,15 @@ pub(super) fn writable_pod(view: &View) -> Option<&str> {
 /// pod would end client sessions.
 pub(super) fn has_no_primary(view: &View) -> bool {
     let cause = view.not_serving().and_then(|serving| serving.cause());
+    if view.source().is_some() {
+        return view.leader.is_none();
+    }
     running_primary(view).is_none() || matches!(cause, Some(Reason::QuorumLost | Reason::NoPrimary | Reason::LeaseExpired))
 }
 
 /// Whether `condition` says that agents respond, but writes fail.
 pub(super) fn is_outage(condition: &Condition) -> bool {
-    let has_other_cause = matches!(condition.reason.as_str(), "Sleeping" | "Starting" | "PodFails");
+    let has_other_cause = matches!(condition.reason.as_str(), "Sleeping" | "Standby" | "Starting" | "PodFails");
     condition.type_ == "Serving" && condition.status == "False" && !has_other_cause
 }
 
@@ -31,6 +34,13 @@ pub(super) fn check(database: &Database, observed: &ObservedState) -> ConditionR
     }
     if observed.view.as_ref().and_then(writable_pod).is_some() {
         return Ok(());
+    }
+    if let Some(source) = observed.view.as_ref().filter(|view| view.leader.is_some()).and_then(View::source) {
+        return Err(match source.standing.as_str() {
+            "site" if source.state == "running" => ("Standby", format!("standby of {}", source.name)),
+            "site" => ("SourceUnavailable", format!("this standby cannot follow the other site: {}", source.why_not)),
+            _ => ("SourceUnavailable", "another site takes the writes: set site.peerSecret to follow it".to_owned()),
+        });
     }
     // Use a fixed message for `NoPrimary`. The agent's message changes with each step of a failover, and each change costs a
     // status write.

@@ -163,10 +163,10 @@ pub(super) fn pod_template(database: &Database, input: &RenderInput) -> Value {
     let mut template = base_template(super::plan::name(database), database, input);
     service_account::annotate_pod(&database.spec, &mut template["metadata"]);
     if let Some(overrides) = &database.spec.pod {
-        json_patch::merge(&mut template, overrides);
+        super::pod_merge::apply(&mut template, overrides);
         keep_durability(&mut template, &database.spec);
     }
-    // Add the backup volumes after the merge, which replaces lists as a whole.
+    // Add the backup volumes after the merge, which may replace the list.
     if let Some(all) = template.pointer_mut("/spec/volumes").and_then(Value::as_array_mut) {
         let from = spec_source(database).or_else(|| input.from.clone()).and_then(|from| from.claim);
         let mut added = volumes::pod_volumes(database, from.as_ref());
@@ -326,7 +326,7 @@ fn spec_source(database: &Database) -> Option<SourceLocation> {
 }
 
 /// The server image without its tag: the official image, or a mirror.
-fn image(spec: &DatabaseSpec) -> String {
+pub(super) fn image(spec: &DatabaseSpec) -> String {
     spec.image.clone().unwrap_or_else(|| format!("docker.io/library/{}", spec.engine.as_str()))
 }
 

@@ -51,7 +51,7 @@ impl Tuned {
             return earlier.clone();
         }
         if spec.engine == Engine::Mysql {
-            for (name, value) in buffer_pool::aligned_settings(buffer_pool::budget(memory), &spec.settings) {
+            for (name, value) in buffer_pool::mysql_settings(memory, &spec.settings, current) {
                 tuned.set(name, value.to_string(), "memory");
             }
         }

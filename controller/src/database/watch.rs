@@ -13,13 +13,14 @@ use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 
 use super::aliases;
-use super::apply::{ReconcileError, reconcile};
+use super::apply::{ReconcileError, reconcile_stored};
 use super::backup::{Backup, snapshot_disposal};
 use super::defaults::Defaults;
 use super::kind::Database;
 use super::metrics::DatabaseMetrics;
+use super::stored::Stored;
 use super::template::MANAGER;
-use crate::client::{Clients, find};
+use crate::client::Clients;
 use crate::health::Heartbeat;
 use crate::names;
 
@@ -77,12 +78,13 @@ async fn on_change(database: Arc<Database>, context: Arc<ReconcileContext>) -> R
     context.heartbeat.beat();
     context.metrics.record(&database);
     // Read the Database again: the cache may lack the last written status, and planning from it would erase a restore's ID.
-    let current = find::<Database>(&context.client, &database.namespace().unwrap_or_default(), &database.name_any()).await?;
+    let current = Stored::read(&context.client, &database).await?;
     // Nothing to do for a deleted Database: Kubernetes garbage-collects its objects.
-    let Some(database) = current.filter(|database| database.metadata.deletion_timestamp.is_none()) else {
+    let Some(mut stored) = current.filter(|stored| stored.database.metadata.deletion_timestamp.is_none()) else {
         return Ok(Action::await_change());
     };
-    reconcile(&context.client, &context.defaults.complete(&database), context.agent_port).await.map(Action::requeue)
+    stored.database = context.defaults.complete(&stored.database);
+    Box::pin(reconcile_stored(&context.client, stored, context.agent_port)).await.map(Action::requeue)
 }
 
 fn on_error(database: Arc<Database>, error: &ReconcileError, _: Arc<ReconcileContext>) -> Action {

@@ -8,7 +8,7 @@ use super::adoption::Adoption;
 use super::facts::Facts;
 use super::options::Options;
 use super::user::AgentUser;
-use super::{client_rules, migration, notifications};
+use super::{client_rules, migration, notifications, server_tls};
 use crate::names::{self, ClusterName};
 
 /// The agent's container.
@@ -82,6 +82,7 @@ pub(crate) fn database_mounts(facts: &Facts) -> Vec<Value> {
         json!({ "name": RUN_VOLUME, "mountPath": "/run/regent" }),
         json!({ "name": CONTROL_VOLUME, "mountPath": CONTROL_DIR }),
     ];
+    mounts.extend(facts.tls_secret.as_ref().map(|_| server_tls::mount()));
     if facts.nameless {
         // The image has no name for this UID, so replace its /etc/passwd and /etc/group.
         let file =
@@ -143,6 +144,7 @@ pub(crate) fn volumes(facts: &Facts) -> Vec<Value> {
     ];
     volumes.extend(credential_volumes(&facts.cluster));
     volumes.extend(facts.client_rules_secret.as_deref().map(client_rules::volume));
+    volumes.extend(facts.tls_secret.as_deref().map(server_tls::volume));
     volumes.extend(notifications::volume(&facts.notifications));
     volumes.extend(facts.migration_secret.as_deref().map(migration::volume));
     if facts.nameless {
@@ -250,6 +252,7 @@ pub(crate) fn agent_sidecar(facts: &Facts, options: &Options, pod: &PodContext, 
         json!({ "name": SECRET_VOLUME, "mountPath": SECRET_DIR, "readOnly": true }),
         token_mount(TOKEN_VOLUME),
     ];
+    mounts.extend(facts.tls_secret.as_ref().map(|_| server_tls::mount()));
     mounts.extend(facts.inherited_env.mounts.iter().cloned());
     let security = member_security_context(facts, agent_uid(facts).unwrap_or(facts.account.uid));
     let mut agent = container(options, &member_env(facts, options, pod), &mounts, &security);

@@ -8,7 +8,7 @@ use super::adoption::{self, Adoption};
 use super::backup::{self, Backups, invalid_annotation};
 use super::notifications::{self, NotificationTarget};
 use super::refusal::Refusal;
-use super::{backup_tuning, client_rules, migration, older_image, user};
+use super::{backup_tuning, client_rules, migration, older_image, server_tls, user};
 use crate::names;
 
 /// Which port of the primary's pod the slice names.
@@ -48,6 +48,7 @@ pub(crate) struct Annotations {
     pub(crate) performance: bool,
     /// The Secret with the user's client authentication rules.
     pub(crate) client_rules: Option<String>,
+    pub(crate) tls_secret: Option<String>,
     /// The Secret with the source server of an online migration.
     pub(crate) migration: Option<String>,
     pub(crate) first_member_id: Option<u32>,
@@ -124,6 +125,7 @@ impl Annotations {
         let mut parsed = Self {
             backups: backup::parse(all)?,
             client_rules: backup::secret_name(all, client_rules::SECRET)?,
+            tls_secret: backup::secret_name(all, server_tls::SECRET)?,
             migration: backup::secret_name(all, migration::SECRET)?,
             older_image: older_image::parse(all)?,
             ..Self::default()
@@ -156,6 +158,7 @@ impl Annotations {
                 | names::SERVICE_ACCOUNT_HASH
                 | client_rules::SECRET
                 | migration::SECRET
+                | server_tls::SECRET
                 | older_image::IMAGE => {}
                 other if backup::ANNOTATIONS.contains(&other) || backup_tuning::ANNOTATIONS.contains(&other) => {}
                 other if other.starts_with("regent.dev/") => parsed.unknown.push(other.to_owned()),

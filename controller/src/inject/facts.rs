@@ -74,6 +74,8 @@ pub struct Facts {
     pub(crate) samples_performance: bool,
     /// The Secret with the user's client authentication rules.
     pub(crate) client_rules_secret: Option<String>,
+    /// The Secret with the server's certificate.
+    pub(crate) tls_secret: Option<String>,
     /// The Secret with the source server of an online migration.
     pub(crate) migration_secret: Option<String>,
     /// The port in the primary's EndpointSlice, if the pod overrides it.
@@ -108,7 +110,7 @@ impl Facts {
         let index = find_database_container(&spec.containers, &annotations, known)?;
         let container = &spec.containers[index];
         let image = container.image.as_deref().unwrap_or_default();
-        let known = KnownImage::find(known, image);
+        let known = KnownImage::find(known, image).or_else(|| mirrored_image(known, image, &annotations));
         let engine = annotations.engine.or_else(|| known.map(|known| known.engine)).ok_or_else(|| unknown_image(container))?;
         // Ignore the known image's defaults if the annotation names another engine.
         let known = known.filter(|known| known.engine == engine);
@@ -165,6 +167,7 @@ impl Facts {
             notifications: annotations.notifications,
             samples_performance: annotations.performance,
             client_rules_secret: annotations.client_rules,
+            tls_secret: annotations.tls_secret,
             migration_secret: annotations.migration,
             slice_port: annotations.slice_port,
             repoint: annotations.repoint,
@@ -201,6 +204,9 @@ fn find_database_container(containers: &[Container], annotations: &Annotations, 
     let candidates: Vec<usize> = all.iter().copied().filter(is_known).collect();
     match (candidates.as_slice(), all.as_slice()) {
         ([one], _) => Ok(*one),
+        ([], [one]) if mirrored_image(known, containers[*one].image.as_deref().unwrap_or_default(), annotations).is_some() => {
+            Ok(*one)
+        }
         ([], [one]) if annotations.entrypoint.is_some() && annotations.engine.is_some() => Ok(*one),
         ([], [one]) if annotations.entrypoint.is_some() || annotations.engine.is_some() => Err(unknown_image(&containers[*one])),
         ([], several) if annotations.entrypoint.is_some() => Err(Refusal::SeveralCandidates { containers: names(several) }),
@@ -210,6 +216,12 @@ fn find_database_container(containers: &[Container], annotations: &Annotations, 
         }
         (several, _) => Err(Refusal::SeveralCandidates { containers: names(several) }),
     }
+}
+
+/// `MIRROR/mysql` could be any image. It counts as the official one if the annotations name that engine and no entrypoint.
+fn mirrored_image<'k>(known: &'k [KnownImage], image: &str, annotations: &Annotations) -> Option<&'k KnownImage> {
+    let official = KnownImage::find(known, image.rsplit('/').next()?)?;
+    (annotations.engine == Some(official.engine) && annotations.entrypoint.is_none()).then_some(official)
 }
 
 fn unknown_image(container: &Container) -> Refusal {

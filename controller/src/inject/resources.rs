@@ -48,6 +48,17 @@ pub(crate) fn fit_qos_class(spec: &Value, wanted: &Value, full_cpu: bool) -> Val
     fitted
 }
 
+/// A LimitRange's default limit may be below the server's request, which makes the pod invalid. This raises it to the request.
+/// The LimitRange's maximum still applies.
+pub(crate) fn raise_default_cpu_limit(pod: &mut Value, container: usize) {
+    let has_defaults = pod.pointer("/metadata/annotations/kubernetes.io~1limit-ranger").is_some();
+    let Some(resources) = pod.pointer_mut(&format!("/spec/containers/{container}/resources")) else { return };
+    let [request, limit] = ["requests", "limits"].map(|kind| parse_millionths(&resources[kind]["cpu"]));
+    if has_defaults && limit.is_some() && limit < request {
+        resources["limits"]["cpu"] = resources["requests"]["cpu"].clone();
+    }
+}
+
 /// Raises pod-level resources by `added`. They must cover the sum of the containers' requests and each container's limit.
 pub(crate) fn raise_pod_totals(spec: &mut Value, added: &Value) {
     for kind in ["requests", "limits"] {

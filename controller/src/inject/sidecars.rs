@@ -17,7 +17,7 @@ use super::adoption::Adoption;
 use super::backup::{self, BackupPolicy, BackupRepository, Origin};
 use super::facts::Facts;
 use super::variables::{OWNER_PASSWORD, READER_PASSWORD};
-use super::{agent, migration, notifications, older_image, resources, snapshot};
+use super::{agent, migration, notifications, older_image, resources, server_tls, snapshot};
 
 /// Archives the WAL or binlog, and takes base backups.
 pub(crate) const ARCHIVE: &str = "regent-archive";
@@ -184,7 +184,10 @@ pub(super) fn environment(agent: &Value, database: &Value) -> Value {
 
 /// Restricts or drops a mount of the database or the agent for a helper. `is_sidecar`: the helper keeps running beside the agent.
 pub(super) fn helper_mount(mut mount: Value, is_sidecar: bool) -> Option<Value> {
-    if [agent::CONTROL_VOLUME, migration::VOLUME, notifications::VOLUME].iter().any(|only_agent| mount["name"] == *only_agent) {
+    if [agent::CONTROL_VOLUME, migration::VOLUME, notifications::VOLUME, server_tls::VOLUME]
+        .iter()
+        .any(|withheld| mount["name"] == *withheld)
+    {
         return None;
     }
     if mount["mountPath"] == agent::TOKEN_DIR {

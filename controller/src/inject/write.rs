@@ -48,6 +48,7 @@ pub(crate) fn check_names(spec: &PodSpec) -> Result<(), Refusal> {
         client_rules::VOLUME,
         migration::VOLUME,
         super::notifications::VOLUME,
+        super::server_tls::VOLUME,
     ];
     match spec
         .volumes
@@ -62,6 +63,7 @@ pub(crate) fn check_names(spec: &PodSpec) -> Result<(), Refusal> {
 
 /// Injects the agent and the supervisor into `pod`. `spec` is its parsed pod spec.
 pub(crate) fn write(pod: &mut Value, facts: &Facts, spec: &PodSpec, options: &Options) {
+    resources::raise_default_cpu_limit(pod, facts.container);
     let routes = facts.slice_port.unwrap_or(options.slice_port) == SlicePort::Router;
     let options = &Options { resources: resources::fit_qos_class(&pod["spec"], &options.resources, routes), ..options.clone() };
     let metadata = ensure_object(pod, "metadata");

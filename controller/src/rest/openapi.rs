@@ -11,7 +11,7 @@ type Endpoint = (&'static str, &'static str, &'static str, Option<&'static str>,
 
 const DATABASE_PATH: &str = "/api/v1/databases/{namespace}/{name}";
 
-const ENDPOINTS: [Endpoint; 16] = [
+const ENDPOINTS: [Endpoint; 17] = [
     ("/api/v1/databases", "get", "List the databases that you may see.", None, 200, "Databases"),
     ("/api/v1/databases", "post", "Create a database. Idempotent.", Some("NewDatabase"), 201, "Database"),
     (DATABASE_PATH, "get", "Get a database and its status.", None, 200, "Database"),
@@ -43,6 +43,7 @@ const ENDPOINTS: [Endpoint; 16] = [
         202,
         "Message",
     ),
+    ("/promote", "post", "Promote a standby. Needs permission to read Secrets.", Some("Promotion"), 202, "Message"),
     ("/switchover", "post", "Switch over to another member.", Some("Switchover"), 202, "Message"),
     (
         "/restore-in-place",
@@ -97,7 +98,9 @@ fn operation(path: &str, (_, method, summary, body, status, response): &Endpoint
         ("/api/v1/events", _) => {
             parameters.extend([param("query", "namespace", false), param("header", "Last-Event-ID", false)]);
         }
-        (_, "get") if path.ends_with("/connection") => parameters.push(param("query", "account", false)),
+        (_, "get") if path.ends_with("/connection") => {
+            parameters.extend(["account", "user"].map(|name| param("query", name, false)))
+        }
         (DATABASE_PATH, "patch") => parameters.push(param("header", "If-Match", false)),
         (_, "post") if path != "/api/v1/databases" && !path.ends_with("/restore") => {
             parameters.push(param("header", "Idempotency-Key", false));
@@ -190,6 +193,7 @@ fn schemas() -> Map<String, Value> {
             "NewPasswords",
             json!({ "type": "object", "properties": { "keep": { "type": "string", "description": "How long the old passwords stay valid, such as 1h or now. Default: 24h." } } }),
         ),
+        ("Promotion", json!({ "type": "object", "properties": { "mode": { "enum": ["planned", "forced"] } } })),
         ("Message", json!({ "type": "object", "properties": { "message": text(), "requested": text() } })),
         (
             "Problem",

@@ -16,7 +16,7 @@ use crate::http::Reply;
 use crate::inject::parse_bytes;
 
 /// The fields that the new database inherits from the source.
-const COPIED_FIELDS: [&str; 12] = [
+const COPIED_FIELDS: [&str; 13] = [
     "engine",
     "image",
     "members",
@@ -25,6 +25,7 @@ const COPIED_FIELDS: [&str; 12] = [
     "storageLimit",
     "storageClass",
     "cpu",
+    "cpuLimit",
     "memory",
     "durability",
     "settings",

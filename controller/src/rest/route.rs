@@ -29,6 +29,7 @@ pub(crate) enum Route {
     Switchover(NamespacedName),
     RestoreInPlace(NamespacedName),
     Upgrade(NamespacedName),
+    Promote(NamespacedName),
     RotatePasswords(NamespacedName),
 }
 
@@ -67,6 +68,7 @@ pub(crate) fn find(method: &Method, path: &str) -> Result<Route, Problem> {
                 "restore" => one_of(&[(&Method::POST, Route::Restore(id))], "POST"),
                 "restore-in-place" | "bring-back" => one_of(&[(&Method::POST, Route::RestoreInPlace(id))], "POST"),
                 "upgrade" => one_of(&[(&Method::POST, Route::Upgrade(id))], "POST"),
+                "promote" => one_of(&[(&Method::POST, Route::Promote(id))], "POST"),
                 "passwords" => one_of(&[(&Method::POST, Route::RotatePasswords(id))], "POST"),
                 "switchover" => one_of(&[(&Method::POST, Route::Switchover(id))], "POST"),
                 _ => Err(Problem::not_found()),

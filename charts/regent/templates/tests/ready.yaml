@@ -12,6 +12,8 @@ metadata:
 spec:
   restartPolicy: Never
   automountServiceAccountToken: false
+  # Variables of Services (REGENT_WEBHOOK_PORT) would be taken for options.
+  enableServiceLinks: false
   securityContext: {{- toYaml .Values.podSecurityContext | nindent 4 }}
   {{- with .Values.imagePullSecrets }}
   imagePullSecrets: {{- toYaml . | nindent 4 }}

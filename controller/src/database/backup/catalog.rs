@@ -166,12 +166,18 @@ fn state_of(base: &BaseStatus) -> BackupState {
 
 /// The `Recoverable` condition.
 pub(crate) fn recoverable(database: &Database, observed: &ObservedState, now: Timestamp) -> ConditionResult {
+    if database.backups_disabled() {
+        return Err(("NoStore", "backups are turned off".to_owned()));
+    }
     if database.backup_config().is_none() {
         let message = "backups are not configured: set `backup: {store: …}`, or `backup: {store: none}` if that is intended";
         return Err(("NoStore", message.to_owned()));
     }
     if !database.spec.running {
         return Err(("Sleeping", "the database is stopped: its backups are unchanged".to_owned()));
+    }
+    if observed.view.as_ref().is_some_and(|view| view.source().is_some()) {
+        return Err(("Standby", "a standby takes backups after its promotion".to_owned()));
     }
     let Some(report) = &observed.backups else {
         return Err(("Unknown", "the primary does not report its backup status".to_owned()));

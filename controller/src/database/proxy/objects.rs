@@ -13,7 +13,7 @@ use crate::database::connection::fingerprint;
 use crate::database::kind::Database;
 use crate::database::plan;
 use crate::database::template::{self, MANAGER, SPEC_HASH};
-use crate::inject::escape_added;
+use crate::inject::{TLS_SECRET, escape_added};
 use crate::names;
 
 const STATUS_PORT: u16 = 8009;
@@ -65,7 +65,9 @@ pub(super) fn deployment(database: &Database, proxy: &ProxySpec, image: &str, is
 fn pod(database: &Database, proxy: &ProxySpec, container: &Value) -> Value {
     let cluster = plan::name(database);
     let key_source = |key: &str| json!({ "name": format!("{cluster}-regent"), "items": [{ "key": key, "path": key }] });
-    let sources = json!([{ "configMap": key_source(CA_CERT) }, { "secret": key_source(PROXY_TOKEN) }]);
+    let mut sources = vec![json!({ "configMap": key_source(CA_CERT) }), json!({ "secret": key_source(PROXY_TOKEN) })];
+    let items = ["tls.crt", "tls.key"].map(|key| json!({ "key": key, "path": key }));
+    sources.extend(tls_secret(database).map(|name| json!({ "secret": { "name": name, "items": items } })));
     let pull_secrets = database.spec.pod.as_ref().and_then(|pod| pod.pointer("/spec/imagePullSecrets"));
     let spread =
         json!({ "weight": 100, "podAffinityTerm": { "topologyKey": NODE_TOPOLOGY_KEY, "labelSelector": selector(database) } });
@@ -132,11 +134,19 @@ fn arguments(database: &Database, proxy: &ProxySpec, is_ipv6: bool) -> Vec<Strin
         format!("--agent={}", agents.join(",")),
         format!("--cacert={CREDENTIALS_DIR}/{CA_CERT}"),
         format!("--token-file={CREDENTIALS_DIR}/{PROXY_TOKEN}"),
-        format!("--tls-host={service},{}", hosts.join(",")),
-        "--log-format=json".to_owned(),
     ];
+    arguments.extend(match tls_secret(database) {
+        Some(_) => vec![format!("--tls-cert={CREDENTIALS_DIR}/tls.crt"), format!("--tls-key={CREDENTIALS_DIR}/tls.key")],
+        None => vec![format!("--tls-host={service},{}", hosts.join(","))],
+    });
+    arguments.push("--log-format=json".to_owned());
     arguments.extend(proxy.custom_settings.iter().map(|setting| format!("--custom-setting={setting}")));
     arguments
+}
+
+/// The Secret with the servers' certificate, which the proxies show too.
+fn tls_secret(database: &Database) -> Option<&str> {
+    database.spec.pod.as_ref()?["metadata"]["annotations"][TLS_SECRET].as_str()
 }
 
 fn selector(database: &Database) -> Value {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use regent_core::server_settings::canonical_name;
 
-use super::{GIB, MIB};
+use super::{CurrentTuning, GIB, MIB};
 
 const SIZE_PARAM: &str = "innodb_buffer_pool_size";
 const INSTANCES_PARAM: &str = "innodb_buffer_pool_instances";
@@ -19,8 +19,23 @@ pub(super) fn budget(memory: u64) -> u64 {
     memory - (memory / 4).max(384 * MIB).min(memory / 4 * 3)
 }
 
+/// Leaves MySQL 512 MiB outside the pool. With [`budget`], a full pool takes it to 1,008 of 1,024 MiB. Servers that already
+/// have that larger pool keep it, so that a controller upgrade changes nothing.
+pub(super) fn mysql_settings(
+    memory: u64,
+    settings: &BTreeMap<String, String>,
+    current: Option<&CurrentTuning>,
+) -> Vec<(&'static str, u64)> {
+    let larger = aligned_settings(budget(memory), settings);
+    let size = current.and_then(|current| parse_number(current.settings.get(SIZE_PARAM)?));
+    if size.is_some_and(|size| larger.contains(&(SIZE_PARAM, size))) {
+        return larger;
+    }
+    aligned_settings(budget(memory).min(memory.saturating_sub(512 * MIB).max(DEFAULT_CHUNK)), settings)
+}
+
 /// The settings that keep MySQL's pool within `budget`. Empty if the user's `settings` choose the size.
-pub(super) fn aligned_settings(budget: u64, settings: &BTreeMap<String, String>) -> Vec<(&'static str, u64)> {
+fn aligned_settings(budget: u64, settings: &BTreeMap<String, String>) -> Vec<(&'static str, u64)> {
     let user_setting = |wanted: &str| {
         settings
             .iter()
