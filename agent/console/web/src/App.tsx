@@ -1,4 +1,4 @@
-import { memo } from "react";
+import { memo, use } from "react";
 import { Route, Router, Switch, useLocation } from "wouter";
 import { useHashLocation } from "wouter/use-hash-location";
 import { hasStatus } from "./api/client";
@@ -139,7 +139,7 @@ const Content = memo(({ page }: { page?: Screen }) =>
 );
 
 function Health({ product, cluster }: { product: string; cluster: Cluster }) {
-  const [tone, title] = health(cluster);
+  const [tone, title] = health(cluster, use(DatabaseContext));
   return (
     <>
       <span className="muted">{product}</span>

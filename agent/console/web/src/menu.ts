@@ -4,6 +4,7 @@ import { Backups } from "./pages/backups/Backups";
 import { Connect } from "./pages/Connect";
 import { Services } from "./pages/databases/Services";
 import { Settings } from "./pages/databases/Settings";
+import { Users } from "./pages/databases/Users";
 import { Logs } from "./pages/Logs";
 import { Notifications } from "./pages/Notifications";
 import { Overview } from "./pages/overview/Overview";
@@ -31,6 +32,7 @@ export const HOST_PAGES: Screen[] = [
 
 export const DATABASE_PAGES: Screen[] = [
   ...HOST_PAGES.map((page): Screen => (page.component === Connect ? { ...page, component: Services, offline: true } : page)),
+  { path: "/users", title: "Users", component: Users, offline: true, icon: "M4 21c0-9 16-9 16 0M12 3a4 4 0 1 0 .01 0" },
   { path: "/settings", title: "Settings", component: Settings, offline: true, icon: "M3 7h18M3 17h18M9 3v8M15 13v8" },
 ];
 

@@ -42,8 +42,9 @@ async function apply(before: Database, patch: object, attempts = 3): Promise<unk
   });
 }
 
-export async function planChange(database: Database, patch: Partial<Spec>): Promise<Plan> {
+export async function planChange(database: Database, edit: (before: Spec) => Partial<Spec>): Promise<Plan> {
   const before = await get<Database>(databasePath(database));
+  const patch = edit(before);
   const after = await change<Database>("PATCH", `${databasePath(before)}?dryRun=true`, patch);
   return { before, after, run: () => apply(before, patch) };
 }

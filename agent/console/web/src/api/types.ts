@@ -135,6 +135,20 @@ export type DatabaseName = { namespace: string; name: string };
 export type Condition = { type: string; status: string; reason: string; message: string; lastTransitionTime: string };
 export type Database = DatabaseName & Spec & { created: string; revision: string | null; status: DatabaseStatus | null };
 
+export type DeclaredUser = {
+  name: string;
+  passwordSecret?: { name: string };
+  grants?: { database: string; access: string }[];
+  privileges?: string[];
+};
+export type DeclaredDatabase = { name: string; owner?: string; extensions?: string[]; reclaimPolicy?: string };
+export type EntryStatus = {
+  name: string;
+  state: "Ready" | "Failed" | "Pending" | "Removing" | "Standby";
+  message?: string;
+  secret?: string;
+};
+
 export interface Spec {
   engine: Engine;
   version?: string;
@@ -148,6 +162,9 @@ export interface Spec {
   restarts?: string;
   backup?: { store: string; secret?: string; keySecret?: string; disposeAfter?: string };
   from?: object;
+  administrator?: boolean;
+  users?: DeclaredUser[];
+  databases?: DeclaredDatabase[];
 }
 
 export interface DatabaseStatus {
@@ -159,5 +176,8 @@ export interface DatabaseStatus {
   backup?: Spec["backup"];
   recovery?: { earliest: string; latest: string };
   accounts: Record<string, string>;
+  users?: EntryStatus[];
+  databases?: EntryStatus[];
+  placement?: { pod: string; node: string; zone: string }[];
   conditions: Condition[];
 }

@@ -8,6 +8,7 @@ export const STATES = {
   Starting: "info",
   Changing: "info",
   Healthy: "good",
+  Standby: "good",
   Stopped: "neutral",
 } as const;
 export type State = keyof typeof STATES;
@@ -34,6 +35,8 @@ export function stateOf({ running, status }: Database): State {
   if (!status) return "Starting";
   const failing = status.conditions.filter((condition) => condition.status !== "True");
   const [serving, settled] = ["Serving", "Settled"].map((name) => failing.find(({ type }) => type === name)?.reason);
+  if (serving === "SourceUnavailable") return "Needs attention";
+  if (serving === "Standby") return failing.some(({ type }) => type === "Ready") ? "Needs attention" : "Standby";
   const stuck = serving === "PodFails" || (settled && !IN_PROGRESS.includes(settled));
   // The reason `Starting` also describes a database that has lost all its pods. Only a new one has no data version.
   if (serving) return stuck || status.dataVersion ? "Unavailable" : "Starting";
@@ -55,7 +58,9 @@ export function matches(database: Database, search: string): boolean {
 
 function flatten([path, value]: [string, unknown]): [string, string][] {
   if (typeof value !== "object" || value === null) return [[path, String(value)]];
-  return Object.entries(value).flatMap(([key, inner]) => flatten([`${path}.${key}`, inner]));
+  // An index would show every later entry as changed when one is removed.
+  const keyOf = (key: string, inner: unknown) => (Array.isArray(value) && (inner as { name?: string } | null)?.name) || key;
+  return Object.entries(value).flatMap(([key, inner]) => flatten([`${path}.${keyOf(key, inner)}`, inner]));
 }
 
 export function differences(before: Database | undefined, after: Database) {
@@ -71,8 +76,14 @@ export function differences(before: Database | undefined, after: Database) {
     .filter(({ from, to }) => from !== to);
 }
 
+const removed = <T extends { name: string }>(before: T[] = [], after: T[] = []) =>
+  before.filter((old) => after.every(({ name }) => name !== old.name));
+
 export const isDisruptive = (before: Database, after: Database) =>
-  after.members < before.members || (before.running && !after.running);
+  after.members < before.members ||
+  (before.running && !after.running) ||
+  removed(before.users, after.users).length > 0 ||
+  removed(before.databases, after.databases).some(({ reclaimPolicy }) => reclaimPolicy === "Delete");
 
 const NO_FAILOVER = "With fewer than 3 members, writes stop if one fails.";
 
@@ -103,6 +114,14 @@ export function changeEffects(before: Database, after: Database): string[] {
     added < 0 && `Removes ${count(-added, "member")}, once the remaining members have all data.`,
     added !== 0 && after.members < 3 && NO_FAILOVER,
     before.storage !== after.storage && "Every volume is expanded, if its StorageClass allows it. Volumes never shrink.",
+    ...removed(before.users, after.users).map(
+      ({ name }) => `Locks the user ${name}, closes its sessions and deletes its Secret.`,
+    ),
+    ...removed(before.databases, after.databases).map(({ name, reclaimPolicy }) =>
+      reclaimPolicy === "Delete"
+        ? `Drops the database ${name} with all its data.`
+        : `The database ${name} and its data are retained.`,
+    ),
     before.protected && !after.protected && "The database can then be deleted.",
   ].filter((effect) => effect !== false);
 }

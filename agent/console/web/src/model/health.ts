@@ -1,10 +1,20 @@
+import type { Database } from "../api/types";
 import { EXTERNAL, isHealthy, type Cluster, type Member } from "./cluster";
+import { stateOf } from "./databases";
 import { ago, count } from "./format";
 
 export type Tone = "good" | "warn" | "bad" | "info" | "neutral";
 type Health = [tone: Tone, title: string, detail: string];
 
-export function health({ view, primary, members, stale, at, now }: Cluster): Health {
+/** With a `database`, it agrees with the list of databases. */
+export function health(cluster: Cluster, database?: Database): Health {
+  const [tone, title, detail] = liveHealth(cluster);
+  return tone === "good" && database && stateOf(database) === "Needs attention"
+    ? ["warn", "Needs attention", detail]
+    : [tone, title, detail];
+}
+
+function liveHealth({ view, primary, members, stale, at, now }: Cluster): Health {
   if (stale) return ["bad", "Status unknown", `No member answers. The last reply arrived ${ago(at, now)}.`];
   // The primary's own agent knows first, unless it is cut off from a quorum that the others still have.
   const own = primary?.own?.serving;

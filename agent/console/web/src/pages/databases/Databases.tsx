@@ -83,7 +83,7 @@ function Figures({ states }: { states: State[] }) {
       <Stat title="In progress" value={total("Starting", "Changing")}>
         Starting or changing
       </Stat>
-      <Stat title="Healthy" value={total("Healthy")}>
+      <Stat title="Healthy" value={total("Healthy", "Standby")}>
         Of {states.length}, with {total("Stopped")} stopped
       </Stat>
     </div>

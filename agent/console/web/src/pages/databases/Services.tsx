@@ -13,6 +13,11 @@ const ACCOUNTS = [
   { account: "owner", user: "app_owner", use: "Change the schema" },
   { account: "reader", user: "app_read", use: "Read only" },
 ];
+const PURPOSES = new Map([
+  ["admin", "Administer the servers"],
+  ["metrics_exporter", "Export metrics"],
+  ["standby_cluster", "Connect the other site"],
+]);
 
 /** The Connect page on Kubernetes. */
 export function Services() {
@@ -36,14 +41,25 @@ export function Services() {
 function Accounts() {
   const database = useDatabase();
   const reveal = useMutation({
-    mutationFn: (account: string) =>
-      get<{ user: string; password: string; uri: string }>(`${databasePath(database)}/connection?account=${account}`),
+    mutationFn: (query: string) =>
+      get<{ user: string; password: string; uri: string }>(`${databasePath(database)}/connection?${query}`),
   });
-  const rows = ACCOUNTS.map(({ account, user, use }) => {
-    const entry = database.status?.accounts[user] ?? "Not created yet";
+  const builtIn = ACCOUNTS.map(({ account, user, use }) => ({
+    user,
+    use,
+    query: `account=${account}`,
+    entry: database.status?.accounts[user],
+  }));
+  const declared = (database.status?.users ?? []).map(({ name, secret }) => ({
+    user: name,
+    use: PURPOSES.get(name) ?? "Declared user",
+    query: `user=${encodeURIComponent(name)}`,
+    entry: `Secret ${secret}`,
+  }));
+  const rows = [...builtIn, ...declared].map(({ user, use, query, entry = "Not created yet" }) => {
     const secret = /^Secret (\S+)$/.exec(entry)?.[1];
     const action = (
-      <Action needs="admin" aria-label={`Reveal the password of ${user}`} onClick={() => reveal.mutate(account)}>
+      <Action needs="admin" aria-label={`Reveal the password of ${user}`} onClick={() => reveal.mutate(query)}>
         Reveal
       </Action>
     );

@@ -62,7 +62,7 @@ function Resize() {
   const role = useRole();
   // Only edited fields are sent, so that a colleague's change to another field stays.
   const [edits, setEdits] = useState<Partial<Spec>>({});
-  const preview = useMutation({ mutationFn: () => planChange(database, edits) });
+  const preview = useMutation({ mutationFn: () => planChange(database, () => edits) });
   const spec = { ...database, ...edits };
   const edit = (fields: Partial<Spec>) => setEdits({ ...edits, ...fields });
   return (

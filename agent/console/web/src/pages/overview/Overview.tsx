@@ -1,7 +1,8 @@
 import { useMutation } from "@tanstack/react-query";
-import { useState } from "react";
+import { use, useState } from "react";
 import { post } from "../../api/client";
 import { useCluster } from "../../api/cluster";
+import { DatabaseContext } from "../../api/databases";
 import { mode } from "../../api/mode";
 import { EXTERNAL, fastestCandidate, isHealthy, isHealthyReplica, nameOf, quorumBlocker } from "../../model/cluster";
 import { count, duration, NONE } from "../../model/format";
@@ -24,7 +25,7 @@ export function Overview() {
   const { view, source, stale } = cluster;
   const [switching, setSwitching] = useState(false);
   const pause = useMutation({ mutationFn: (path: string) => post(source, path) });
-  const [tone, title, detail] = health(cluster);
+  const [tone, title, detail] = health(cluster, use(DatabaseContext));
   const problems = warnings(cluster).map(([member, text]) => [member, withCode(text)]);
   const last = view.history.at(-1);
   const noQuorum = quorumBlocker(cluster);
@@ -78,12 +79,14 @@ function Figures() {
   const { view, members, primary } = cluster;
   const { sync, paused } = view;
   const candidate = fastestCandidate(cluster);
+  // The agents' verdict counts here. A busy member may answer them, but be too slow for the console.
+  const healthy = view.members.filter((member) => (member.id === view.primary ? view.serving.ok : isHealthy(member)));
   return (
     <div className="stats">
       <Stat title="Primary" value={primary?.name ?? NONE}>
         Epoch {view.epoch}
       </Stat>
-      <Stat title="Healthy members" value={`${members.filter(isHealthy).length} of ${members.length}`}>
+      <Stat title="Healthy members" value={`${healthy.length} of ${members.length}`}>
         Raft leader {nameOf(view, view.leader)}
       </Stat>
       <Stat title="Replication" value={MODES[sync.mode]}>

@@ -1,4 +1,6 @@
+import { use } from "react";
 import { useCluster } from "../../api/cluster";
+import { DatabaseContext } from "../../api/databases";
 import type { ClusterView, VolumeView } from "../../api/types";
 import type { Member } from "../../model/cluster";
 import { bytes, duration, label, logAmount, NONE } from "../../model/format";
@@ -55,6 +57,7 @@ function Lag({ view, member }: { view: ClusterView; member: Member }) {
 
 function MemberCard({ member }: { member: Member }) {
   const [tone, state] = memberState(member);
+  const place = use(DatabaseContext)?.status?.placement?.find(({ pod }) => pod === member.name);
   return (
     <article className={`member ${tone}`} aria-label={member.name}>
       <div className="row spread">
@@ -64,7 +67,8 @@ function MemberCard({ member }: { member: Member }) {
       <small title={member.version}>
         {[member.database_address, member.version?.split(/[- ]/)[0]].filter(Boolean).join(" · ")}
       </small>
-      <small>
+      {place && <small>{[`Node ${place.node}`, place.zone].filter(Boolean).join(" · ")}</small>}
+      <small className="one-line" title={member.position ?? undefined}>
         {member.unreachable ? "Last position" : "Position"} <code>{member.position ?? NONE}</code>
       </small>
       {member.volume && <Volume {...member.volume} />}
