@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds `regent` and `regentctl` of any commit of this repository and prints their directory.
 #
-#   chaos/programs.sh COMMIT
+#   chaos/programs.sh COMMIT [--controller]      the option adds `regent-controller`
 #
 # They are kept in ${REGENT_CACHE:-~/.cache/regent}/programs/<commit>. Libraries that the checkout has built already are not built again.
 set -euo pipefail
@@ -22,7 +22,9 @@ dir=$cache/$commit
 mkdir -p "$cache"
 exec 9>"$cache/lock"
 flock 9
-if [ -x "$dir/regent" ] && [ -x "$dir/regentctl" ]; then
+binaries=(regent regentctl) tests=(--test regentctl)
+[ "${2:-}" != --controller ] || { binaries+=(regent-controller); tests+=(--test api); }
+if [ -x "$dir/${binaries[-1]}" ]; then
   echo "$dir"
   exit
 fi
@@ -50,9 +52,9 @@ agent_test=cli
 [ -d "$work/source/agent/tests/cli" ] || agent_test=bad_input
 # As the checkout's tests are built: other features would mean other libraries.
 (cd "$work/source" && env -u CARGO_MAKEFLAGS CARGO_TARGET_DIR="$work/target" CARGO_INCREMENTAL=0 REGENT_COMMIT="$commit" \
-  cargo test --quiet --workspace --locked --no-run --test "$agent_test" --test regentctl) >&2 9>&-
+  cargo test --quiet --workspace --locked --no-run --test "$agent_test" "${tests[@]}") >&2 9>&-
 mkdir "$work/programs"
-cp "$work/target/debug/regent" "$work/target/debug/regentctl" "$work/programs/"
+cp "${binaries[@]/#/$work/target/debug/}" "$work/programs/"
 mv "$work/programs" "$dir"
 say "done in $((SECONDS - began)) s"
 echo "$dir"

@@ -36,6 +36,7 @@ paths:
   agent/systemd/: [units, packages/install]
   /migrate/: [adopt, move-in, data/migration]
   /operations: [operations]
+  /declared: [kube-platform/users]
   /parameters: [operations, kube-parameters]
   /partial_restore: [data/partial]
   /standby: [site, move-in]
@@ -43,6 +44,7 @@ paths:
   charts/regent: [kube-install, alerts]
   controller/src/cluster: [kube-faults, kube-keys]
   controller/src/database: [kube-install/database, kube-witness, kube-days, kube-growth]
+  controller/src/database/platform: [kube-platform]
   controller/src/inject: [kube-install, kube-restore]
   controller/src/rest: [kube-objects, kube-console]
   docs/backup/: [manual/backup]
@@ -579,6 +581,18 @@ rows:
     needs: [nodes, micromamba]
     seconds: 360
     run: chaos/pods/run.sh test_parameters.py --engine $ENGINE
+  - name: kube-platform/manual
+    needs: [nodes, micromamba]
+    seconds: 780
+    run: chaos/pods/run.sh test_platform.py --engine $ENGINE
+  - name: kube-platform/users
+    needs: [nodes, micromamba]
+    seconds: 360
+    run: chaos/pods/run.sh test_users.py --engine $ENGINE
+  - name: kube-platform/upgrade
+    needs: [nodes, micromamba]
+    seconds: 300
+    run: chaos/pods/run.sh test_controller_upgrade.py --engine $ENGINE
   - name: kube-cpu-limit
     needs: [nodes, micromamba]
     seconds: 780

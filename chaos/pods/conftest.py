@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import pytest
 from commands import Failed
-from kubernetes import COPY, PROD, SYSTEM, provision
+from kubernetes import SYSTEM, TENANTS, provision
 
 
 def pytest_itemcollected(item):
@@ -14,7 +14,7 @@ def pytest_itemcollected(item):
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport():
     report = yield
-    for namespace in (SYSTEM, COPY, PROD) if report.failed else ():
+    for namespace in (SYSTEM, *TENANTS) if report.failed else ():
         with suppress(Failed):
             report.sections.append((namespace.name, namespace.diagnostics()))
     return report
@@ -24,8 +24,8 @@ def pytest_runtest_makereport():
 def empty_cluster():
     """Cleans up before a test, so that a cluster kept with --keep still shows the last failure."""
     random.seed(os.environ.get("SEED", "1"))
-    for namespace in (PROD, COPY):
+    for namespace in TENANTS:
         namespace.kubectl("delete", "namespace", namespace.name, "--ignore-not-found", "--wait=false")
         namespace.kubectl("delete", "pods", "--all", "--now", "--wait=false")
-    SYSTEM.kubectl("delete", "namespace", PROD.name, COPY.name, "--ignore-not-found", "--timeout=300s")
+    SYSTEM.kubectl("delete", "namespace", *(namespace.name for namespace in TENANTS), "--ignore-not-found", "--timeout=300s")
     provision("volumes.sh", "reset")

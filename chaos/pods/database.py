@@ -41,7 +41,7 @@ class Database(StatefulSet):
 
     def login(self, account: str = "owner") -> Login:
         secret = self.namespace.secret(f"{self.name}-{account}")
-        return Login(secret["user"], secret["password"])
+        return Login(secret["user"], secret["password"], secret["database"])
 
     def pods(self) -> list[dict[str, Any]]:
         return list(self.namespace.get("pods", f"--selector=regent.dev/cluster={self.name}")["items"])
@@ -67,6 +67,14 @@ class Database(StatefulSet):
 
     def wait_for_condition(self, name: str, seconds: int = 240) -> None:
         wait_for(f"the condition {name}", lambda: is_true(self.status(), name), seconds, pause=1)
+
+    def wait_until_stalled(self, cause: str) -> None:
+        self.wait_for_status(says=cause, conditions="Stalled")
+
+    def identity(self) -> object:
+        """Changes when a pod is replaced, a server's container restarts or the primary changes."""
+        servers = {(pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["restartCount"]) for pod in self.pods()}
+        return servers, self.ctl_json("list")["epoch"]
 
     def wait_until_ready(self) -> None:
         def is_ready() -> bool:

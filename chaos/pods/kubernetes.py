@@ -70,6 +70,8 @@ class Namespace:
 
 
 SYSTEM, PROD, COPY = Namespace("regent-system"), Namespace("prod"), Namespace("copy")
+WEB, DR = Namespace("web"), Namespace("dr")
+TENANTS = (COPY, WEB, DR, PROD)
 
 
 def provision(script: str, *args: str | Path) -> str:
@@ -89,6 +91,11 @@ def install_regent(**values: object) -> None:
         SYSTEM.kubectl("rollout", "restart", "deployment")
     SYSTEM.kubectl("rollout", "status", "deployment", "--timeout=600s")
     step("Regent is installed")
+
+
+def uninstall_regent() -> None:
+    run("helm", "uninstall", "regent", "--namespace", SYSTEM.name, "--ignore-not-found", "--wait")
+    SYSTEM.kubectl("delete", "crd/databases.regent.dev", "crd/backups.regent.dev", "--ignore-not-found")
 
 
 def kill_database_controller() -> None:

@@ -28,7 +28,17 @@ class Login:
         if POSTGRES:
             return [*env, "psql", "-qtA", "--set=ON_ERROR_STOP=1", f"--username={self.user}", *target]
         tls = ["--skip-ssl-verify-server-cert"] if ENGINE == "mariadb" else []
-        return [*env, ENGINE, *tls, "-nNs", "--connect-timeout=5", "--skip-reconnect", f"--user={self.user}", *target]
+        return [
+            *env,
+            ENGINE,
+            *tls,
+            "--default-character-set=utf8mb4",
+            "-nNs",
+            "--connect-timeout=5",
+            "--skip-reconnect",
+            f"--user={self.user}",
+            *target,
+        ]
 
 
 class StatefulSet:

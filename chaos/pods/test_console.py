@@ -121,6 +121,27 @@ def inspect(page, shop):
     step("read a password, the logs and the statements")
 
 
+def declare(page, shop):
+    visit(page, "Users")
+    for kind in ("user", "database"):
+        button(page, f"Add {kind}…").click()
+        field(page, "Name").fill("blog")
+        check_screen(page, f"add-{kind}")
+        button(page, "Preview…").click()
+        button(page, "Apply changes").click()
+        expect(card(page, f"Declared {kind}s")).to_contain_text("Ready")
+    check_screen(page, "users")
+    shop.sql(CREATE_ORDERS, shop.login("user-blog"))
+    button(page, "Remove the database blog").click()
+    expect(dialog(page, "Apply changes")).to_contain_text("its data are retained")
+    page.keyboard.press("Escape")
+    visit(page, "Connect")
+    button(page, "Reveal the password of blog").click()
+    expect(dialog(page, "Credentials")).to_contain_text(shop.login("user-blog").password)
+    page.keyboard.press("Escape")
+    step("declared a user and a database")
+
+
 def fail_over(page, shop, receiver):
     shop.wait_until_restorable()
     visit(page, "Overview")
@@ -261,6 +282,7 @@ def test_life_of_a_database():
         log_in(page, account(PROD, "dba", "admin"))
         create(page, shop, repository)
         inspect(page, shop)
+        declare(page, shop)
         fail_over(page, shop, receiver)
         clone(page, restore(page, shop))
         check_journal(page, repository)
