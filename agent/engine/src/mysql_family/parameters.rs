@@ -196,7 +196,15 @@ impl Administration for Administrator {
     async fn reload_certificate(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("reload the certificate", deadline);
         let sql = if self.kind == EngineKind::Mysql { "ALTER INSTANCE RELOAD TLS" } else { "FLUSH LOCAL SSL" };
-        Ok(self.target.connect(&call).await?.run(&call, sql).await?)
+        let mut session = self.target.connect(&call).await?;
+        let Err(error) = session.run(&call, sql).await.map_err(EngineError::from) else { return Ok(()) };
+        // MySQL starts with a certificate whose root is not in `ssl_ca`, but reloads it only by force. An unusable file has another
+        // message. With enforced validation, forcing would turn TLS off.
+        let lenient = "SELECT 1 WHERE NOT @@tls_certificates_enforced_validation";
+        if !error.detail.contains("Invalid certificates") || session.row(&call, lenient).await?.is_none() {
+            return Err(error);
+        }
+        Ok(session.run(&call, &format!("{sql} NO ROLLBACK ON ERROR")).await?)
     }
 
     fn socket(&self) -> PathBuf {
