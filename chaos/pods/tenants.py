@@ -22,8 +22,10 @@ def enforcing_policies(kube_router: Path) -> Iterator[None]:
     options = ["--run-router=false", "--run-service-proxy=false", "--enable-cni=false", "--health-port=0"]
     with ExitStack() as stack:
         for node in ("n1", "n2", "n3"):
-            command = [str(CHAOS / "kube/node.sh"), "exec", node, str(kube_router), f"--kubeconfig={os.environ['KUBECONFIG']}"]
-            stack.callback(run, *command, "--cleanup-config")
+            on_node = [str(CHAOS / "kube/node.sh"), "exec", node]
+            # kube-router's own cleanup crashes on a kernel without IPVS.
+            stack.callback(run, *on_node, "sh", "-c", "iptables-save | grep -vE 'KUBE-(ROUTER|POD-FW|NWPLCY)' | iptables-restore")
+            command = [*on_node, str(kube_router), f"--kubeconfig={os.environ['KUBECONFIG']}"]
             arguments = [*command, *options, f"--hostname-override={node}"]
             process = stack.enter_context(subprocess.Popen(arguments, stderr=subprocess.DEVNULL, start_new_session=True))
             stack.callback(os.killpg, process.pid, signal.SIGKILL)

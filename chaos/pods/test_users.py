@@ -36,7 +36,7 @@ def create():
     PROD.create().apply("v1", "Secret", "own", stringData={"pw": "\ufeffit's a \\ pässword $(x)\r\n"})
     spec = {"members": 1, "administrator": True, "backup": {"store": "none"}, "settings": {"work_memm": "1"}}
     SHOP.create(users=USERS, databases=[BLOG, ODD], **spec)
-    SHOP.wait_until_stalled("shop-0.*work_memm")
+    SHOP.wait_until_stalled("shop-0.*work.memm")
     apply(settings=None)
     assert login(ODD_USER).password == "it's a \\ pässword $(x)"
     for user in ("blog", ODD_USER):
@@ -127,7 +127,7 @@ def test_users():
         check()
 
     def changes():
-        return SHOP.ctl("audit").count("/objects")
+        return sum("/objects" in line and "refused" not in line for line in SHOP.ctl("audit").splitlines())
 
     before = changes()
     SHOP.annotate("switchover=shop-1")
@@ -138,5 +138,6 @@ def test_users():
 
     began_ms = SHOP.ctl_json("report")["from_ms"]
     PROD.kubectl("delete", "pvc/data-shop-0", "pod/shop-0")
+    SHOP.wait_for_members(3)
     assert SHOP.ctl_json("report")["from_ms"] == began_ms
     step("the SLA period outlives the first volume")

@@ -193,9 +193,13 @@ impl View {
         desired >= 3 && self.members.iter().filter(has_copy).filter(|member| member.is_reachable_voter()).count() >= 3
     }
 
-    /// The other site's primary, if this cluster is its standby.
+    pub(crate) fn is_standby(&self) -> bool {
+        self.primary.is_some_and(|id| regent_core::MemberId(id).is_source())
+    }
+
+    /// The other site's primary, if this cluster is its standby. A new Raft leader does not list it at first.
     pub(crate) fn source(&self) -> Option<&Member> {
-        self.primary().filter(|primary| matches!(primary.standing.as_str(), "site" | "outside"))
+        self.primary().filter(|_| self.is_standby())
     }
 
     fn primary(&self) -> Option<&Member> {

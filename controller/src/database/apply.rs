@@ -68,7 +68,7 @@ struct StepContext<'a> {
 /// Observes one database, runs its plan and writes its status. Returns the requeue delay. It is safe to retry at any time.
 pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) -> Result<Duration, ReconcileError> {
     match Stored::read(client, database).await? {
-        Some(stored) => reconcile_stored(client, Stored { database: database.clone(), ..stored }, agent_port).await,
+        Some(stored) => Box::pin(reconcile_stored(client, Stored { database: database.clone(), ..stored }, agent_port)).await,
         None => Ok(MAX_REQUEUE),
     }
 }

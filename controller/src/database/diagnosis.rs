@@ -17,6 +17,7 @@ const RETRY_WAIT: SignedDuration = SignedDuration::from_secs(90);
 const NODE_WAIT: SignedDuration = SignedDuration::from_mins(10);
 /// The agent's words for a failed server start or bootstrap. There is no reason code for them.
 const START_FAILED: [&str; 2] = ["it did not start: ", "initialise"];
+const MAX_WORDS: usize = 60;
 const IN_PROGRESS: &str = "RollingOut";
 
 fn stuck_after(wait: SignedDuration, since: Option<Timestamp>, now: Timestamp, message: String) -> Problem {
@@ -58,7 +59,10 @@ fn start_error(why_not: &str) -> Option<String> {
         (word.starts_with('[') || word.matches(['-', ':']).count() > 1)
             && word.chars().all(|letter| letter.is_ascii_digit() || "-+:.TZ[]".contains(letter))
     };
-    let words = exit.split_whitespace().skip(1).filter(|word| !varies(word) && !["GMT", "UTC"].contains(word));
+    // A failed bootstrap of MySQL comes with its whole log. The first error there is the cause.
+    let cause =
+        exit.split("[ERROR]").nth(1).and_then(|error| error.lines().next()).or(exit.split_once(' ').map(|(_, log)| log))?;
+    let words = cause.split_whitespace().take(MAX_WORDS).filter(|word| !varies(word) && !["GMT", "UTC"].contains(word));
     START_FAILED.iter().any(|text| context.contains(text)).then(|| words.collect::<Vec<&str>>().join(" "))
 }
 
@@ -135,6 +139,8 @@ mod tests {
     fn start_error_is_the_same_at_each_attempt() {
         let exit = "the server exited with 1: 2027-01-01 20:51:27.662 GMT [1046] FATAL:  -5 is outside the valid range";
         assert_eq!(start_error(&format!("initialise: server: {exit}")).unwrap(), "FATAL: -5 is outside the valid range");
+        let log = "initialise: mysqld exited with 1: 0 [Warning] NUMA\n0 [ERROR] unknown variable 'a=1'\n0 [ERROR] Aborting";
+        assert_eq!(start_error(log).unwrap(), "unknown variable 'a=1'");
         assert_eq!(start_error(exit), None, "a crash is no failed start");
     }
 

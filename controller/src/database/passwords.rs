@@ -258,10 +258,10 @@ mod tests {
     }
 
     fn observed() -> ObservedState {
-        let member = Member { id: 0, name: "shop-0".to_owned(), state: "running".to_owned(), ..Member::default() };
+        let member = Member { id: 1, name: "shop-0".to_owned(), state: "running".to_owned(), ..Member::default() };
         let view = View {
-            leader: Some(0),
-            primary: Some(0),
+            leader: Some(1),
+            primary: Some(1),
             life: 0,
             kept_by: None,
             history: Vec::new(),

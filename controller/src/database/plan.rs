@@ -383,7 +383,7 @@ fn render_input(database: &Database, observed: &ObservedState, version: &str) ->
 /// The primary's pod, while its server runs. [`serving::writable_pod`] tells whether it takes writes.
 pub(super) fn running_primary(view: &View) -> Option<&str> {
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
-    (primary.state == "running" && view.source().is_none()).then_some(primary.name.as_str())
+    (primary.state == "running" && !view.is_standby()).then_some(primary.name.as_str())
 }
 
 /// The pods of the streaming replicas and of the running primary.

@@ -35,6 +35,7 @@ use super::plan::{Plan, Step, name};
 use super::problem::Problem;
 use super::template::{self, MANAGER};
 use crate::cluster::api::Objects;
+use crate::cluster::members::View;
 use crate::cluster::objects::{Kind, Object};
 use crate::names::{self, ClusterName};
 
@@ -131,7 +132,7 @@ impl Platform<'_> {
     }
 
     fn is_standby(&self) -> bool {
-        self.observed.view.as_ref().is_some_and(|view| view.source().is_some())
+        self.observed.view.as_ref().is_some_and(View::is_standby)
     }
 
     /// Reads a Secret that `field` names.

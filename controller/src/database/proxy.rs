@@ -14,6 +14,7 @@ use super::observed::ObservedState;
 use super::plan::{self, ConditionResult, Step};
 use super::rollout;
 use super::template::SPEC_HASH;
+use crate::cluster::members::View;
 use crate::cluster::objects::{Kind, Object};
 
 /// Label with the Database's name. Proxies do not get the cluster's label, because it would add them to the members' Services and
@@ -62,7 +63,7 @@ pub(super) fn plan(database: &Database, observed: &ObservedState, now: &str) -> 
     let steps: Vec<Step> = desired.filter(differs).map(Step::Apply).collect();
     let is_published = observed.told.keys().all(|account| observed.proxy.published.contains(account));
     // A standby has no primary for proxies to lead to.
-    let is_standby = observed.view.as_ref().is_some_and(|view| view.source().is_some());
+    let is_standby = observed.view.as_ref().is_some_and(View::is_standby);
     if steps.is_empty()
         && is_published
         && (is_standby || existing.get(&Kind::Deployment).map_or(!database.spec.running, is_rolled_out))

@@ -11,6 +11,7 @@ use super::observed::ObservedState;
 use super::plan::{ConditionResult, Step, name, running_primary, synced_pods};
 use super::upgrade::postgres;
 use super::{scale, serving, template, upgrade, witness};
+use crate::cluster::members::View;
 
 /// Annotation: replaces pods even if other members lack data. It applies only to the object generation that it names.
 pub(super) const FORCE_REPLACE: &str = "regent.dev/replace-anyway";
@@ -122,7 +123,7 @@ pub(super) fn data_version(database: &Database, observed: &ObservedState) -> Opt
         let primary = view
             .members
             .iter()
-            .rfind(|member| if view.source().is_some() { member.name == first } else { Some(member.id) == view.primary })?;
+            .rfind(|member| if view.is_standby() { member.name == first } else { Some(member.id) == view.primary })?;
         Some(primary.version.clone()).filter(|version| !version.is_empty())
     });
     running.or_else(|| database.status.as_ref()?.data_version.clone()).or_else(|| {
@@ -194,7 +195,7 @@ fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) ->
     let has_old_image = observed.set.as_ref().is_some_and(|set| set.older.is_some());
     let is_upgrading = has_old_image || database.status.as_ref().is_some_and(|status| status.upgrade.is_some());
     // On a standby, new pods may be what lets the members replicate.
-    let is_standby = observed.view.as_ref().is_some_and(|view| view.source().is_some());
+    let is_standby = observed.view.as_ref().is_some_and(View::is_standby);
     if (is_upgrading || is_standby) && observed.view.is_some() && !is_pod_synced(database, observed, ordinal) {
         return Vec::new();
     }
@@ -212,7 +213,7 @@ fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) ->
 /// Whether a primary is running. A stalled primary counts, because it may recover. If no agent replies, the pods' role labels
 /// decide, because the agents may be unreachable only for the controller.
 fn has_running_primary(observed: &ObservedState) -> bool {
-    observed.view.as_ref().map_or(observed.has_primary, |view| running_primary(view).is_some() || view.source().is_some())
+    observed.view.as_ref().map_or(observed.has_primary, |view| running_primary(view).is_some() || view.is_standby())
 }
 
 /// Why the next pod is not replaced yet. `None` once the partition includes it, because it may already be terminating.

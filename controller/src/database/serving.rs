@@ -16,7 +16,7 @@ pub(super) fn writable_pod(view: &View) -> Option<&str> {
 /// pod would end client sessions.
 pub(super) fn has_no_primary(view: &View) -> bool {
     let cause = view.not_serving().and_then(|serving| serving.cause());
-    if view.source().is_some() {
+    if view.is_standby() {
         return view.leader.is_none();
     }
     running_primary(view).is_none() || matches!(cause, Some(Reason::QuorumLost | Reason::NoPrimary | Reason::LeaseExpired))
@@ -41,6 +41,9 @@ pub(super) fn check(database: &Database, observed: &ObservedState) -> ConditionR
             "site" => ("SourceUnavailable", format!("this standby cannot follow the other site: {}", source.why_not)),
             _ => ("SourceUnavailable", "another site takes the writes: set site.peerSecret to follow it".to_owned()),
         });
+    }
+    if observed.view.as_ref().is_some_and(|view| view.leader.is_some() && view.is_standby()) {
+        return Err(("SourceUnavailable", "this standby has not reached the other site yet".to_owned()));
     }
     // Use a fixed message for `NoPrimary`. The agent's message changes with each step of a failover, and each change costs a
     // status write.

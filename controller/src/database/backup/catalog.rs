@@ -176,7 +176,7 @@ pub(crate) fn recoverable(database: &Database, observed: &ObservedState, now: Ti
     if !database.spec.running {
         return Err(("Sleeping", "the database is stopped: its backups are unchanged".to_owned()));
     }
-    if observed.view.as_ref().is_some_and(|view| view.source().is_some()) {
+    if observed.view.as_ref().is_some_and(View::is_standby) {
         return Err(("Standby", "a standby takes backups after its promotion".to_owned()));
     }
     let Some(report) = &observed.backups else {

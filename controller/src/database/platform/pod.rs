@@ -106,7 +106,7 @@ fn other_site(database: &Database, spec: &PlatformSpec, current: &Value, progres
         }),
         None => json!({
             "metadata": { "annotations": {
-                SOURCE_SECRET: site.peer_secret.as_ref().and(annotation(current, SOURCE_SECRET))?,
+                SOURCE_SECRET: site.peer_secret.as_ref().and_then(|_| annotation(current, SOURCE_SECRET))?,
                 PEER_CHECKSUM: annotation(current, PEER_CHECKSUM),
             } },
             "spec": { "hostAliases": current["spec"]["hostAliases"] },

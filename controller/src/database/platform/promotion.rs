@@ -24,6 +24,12 @@ pub(super) fn initial_status(database: &Database) -> SiteStatus {
     SiteStatus { requested: request.clone(), message, ..SiteStatus::default() }
 }
 
+/// The agent's advice names a flag of regentctl.
+fn refusal(cause: &str) -> String {
+    let cause = cause.replace("the source server", "the active site");
+    format!("refused: {}", cause.replace("cut over without --lost", "ask for a planned promotion"))
+}
+
 impl Platform<'_> {
     pub(super) async fn promote(&self, status: &mut PlatformStatus) -> Result<(), Problem> {
         let Some(status) = &mut status.site else { return Ok(()) };
@@ -33,7 +39,7 @@ impl Platform<'_> {
             patch_status(self.client, self.database, json!({ "site": recorded }), None).await?;
             *status = recorded;
             if let Err(cause) = self.request_promotion(request).await {
-                status.message = format!("refused: {cause}");
+                status.message = refusal(&cause);
             }
         } else if status.message == IN_PROGRESS {
             status.message = if status.role == ACTIVE { "promoted".to_owned() } else { self.promotion_progress().await };
@@ -72,7 +78,7 @@ impl Platform<'_> {
                 && view.phase == Some(regent_core::state::Phase::Serving)
         };
         match reply.ok().and_then(|reply| reply.json().ok()).filter(has_ended) {
-            Some(view) => format!("refused: {}", view.history.last().map_or(&view.status, |entry| &entry.why)),
+            Some(view) => refusal(view.history.last().map_or(&view.status, |entry| &entry.why)),
             None => IN_PROGRESS.to_owned(),
         }
     }
