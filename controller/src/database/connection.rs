@@ -127,6 +127,7 @@ fn secret_data(
     };
     let [user, encoded, app] = [&creds.user, &creds.password, database].map(|text| utf8_percent_encode(text, RESERVED));
     let uri = |host: &str| format!("{scheme}://{user}:{encoded}@{host}:{port}/{app}");
+    let [user, encoded, app] = [&creds.user, &creds.password, database].map(|text| jdbc_text(engine, text));
     let jdbc_uri = |host: &str| format!("jdbc:{driver}://{host}:{port}/{app}?user={user}&password={encoded}");
     let mut data = BTreeMap::from([
         ("type", scheme.to_owned()),
@@ -148,15 +149,20 @@ fn secret_data(
     data
 }
 
+/// MariaDB's driver decodes nothing. It cannot take a `&`, which is encoded only so that it adds no option.
+fn jdbc_text(engine: Engine, text: &str) -> String {
+    if engine == Engine::Mariadb { text.replace('&', "%26") } else { utf8_percent_encode(text, RESERVED).to_string() }
+}
+
 /// An account's connection Secret. The Database owns it.
 #[must_use]
 pub fn secret(database: &Database, cluster: &ClusterName, account: Account, creds: &Credentials) -> Object {
     render(database, cluster, (&account.secret(cluster.as_str()), names::APPLICATION), creds)
 }
 
-/// The password in a published JDBC URI.
-pub(super) fn password_in(jdbc_uri: &str) -> Option<String> {
-    let encoded = jdbc_uri.split('&').find_map(|parameter| parameter.strip_prefix("password="))?;
+/// The password in a published URI.
+pub(super) fn password_in(uri: &str) -> Option<String> {
+    let (_, encoded) = uri.split_once("://")?.1.split_once('@')?.0.split_once(':')?;
     percent_encoding::percent_decode_str(encoded).decode_utf8().ok().map(Into::into)
 }
 
@@ -189,13 +195,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn jdbc_password_is_encoded_only_for_drivers_that_decode_it() {
+        assert_eq!([Engine::Mariadb, Engine::Mysql].map(|engine| jdbc_text(engine, "a+/=")), ["a+/=", "a%2B%2F%3D"]);
+    }
+
+    #[test]
     fn password_is_percent_encoded_in_uris() {
         let cluster = ClusterName::parse("shop").unwrap();
         let creds = Credentials { user: "app".to_owned(), password: "a/b@c:d?é-1".to_owned(), ..Credentials::default() };
         let content = secret_data("prod", &cluster, Engine::Postgres, (&creds, "app"), None);
         assert_eq!(content["uri"], "postgresql://app:a%2Fb%40c%3Ad%3F%C3%A9-1@shop-primary.prod.svc:5432/app");
         assert_eq!(content["password"], "a/b@c:d?é-1");
-        assert_eq!(password_in(&content["jdbc-uri"]), Some(creds.password));
+        assert_eq!(password_in(&content["uri"]), Some(creds.password));
         assert!(content["jdbc-uri"].ends_with("&password=a%2Fb%40c%3Ad%3F%C3%A9-1") && !content.contains_key(NEXT_PASSWORD));
     }
 }

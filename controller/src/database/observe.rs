@@ -375,8 +375,8 @@ pub(super) fn credentials(secret: &Secret) -> Credentials {
     let value = |key: &str| secret_value(secret, key).unwrap_or_default();
     let annotation = |name: &str| secret.annotations().get(name).cloned().unwrap_or_default();
     let pending = secret_value(secret, connection::NEXT_PASSWORD).filter(|next| !next.is_empty());
-    // The JDBC URI still has the password that the controller published.
-    let (password, next) = match (value("password"), connection::password_in(&value("jdbc-uri"))) {
+    // The URI still has the password that the controller published.
+    let (password, next) = match (value("password"), connection::password_in(&value("uri"))) {
         (edited, Some(published)) if edited != published => {
             let edited = edited.trim_end_matches(['\r', '\n']);
             (String::new(), Some(if edited.is_empty() { published } else { edited.to_owned() }))
