@@ -59,7 +59,8 @@ def grants():
     assert is_denied("CREATE TABLE own (id int PRIMARY KEY)", guest)
     grant("read")
     assert SHOP.sql(COUNT_ORDERS, guest) == "2" and is_denied("DELETE FROM later", guest)
-    apply(users=[*USERS, {"name": "guest"}])
+    SHOP.change(users=[*USERS, {"name": "guest", "passwordSecret": {"name": "own", "key": "absent"}}])
+    SHOP.wait_until_stalled("user guest: the key absent")
     assert is_denied(COUNT_ORDERS, guest)
     step("grants are given, lowered and revoked")
 

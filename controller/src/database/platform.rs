@@ -117,6 +117,7 @@ impl Platform<'_> {
     /// Each part runs even if another fails.
     pub(super) async fn finish(&self, progress: &mut Progress) {
         Box::pin(self.declare(progress)).await;
+        progress.report_unavailable_passwords();
         let results = [
             Box::pin(self.allow_clients(&mut progress.status)).await,
             Box::pin(self.apply_services(&mut progress.status)).await,

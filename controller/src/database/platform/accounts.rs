@@ -35,6 +35,8 @@ pub(super) struct Login {
     pub(super) password: String,
     /// Set if the password changes: for how many seconds the previous one stays valid.
     pub(super) keep_s: Option<u64>,
+    /// Why the user's own password is unavailable. The account keeps its present one, so that a revocation still takes effect.
+    problem: Option<Problem>,
     found: Option<Secret>,
 }
 
@@ -79,17 +81,29 @@ fn desired_password(spec: &UserSpec, published: &Credentials, own: Option<String
     }
 }
 
+impl Progress {
+    fn fail_user(&mut self, user: &str, problem: Problem) {
+        for entry in self.status.users.iter_mut().filter(|entry| entry.name == user) {
+            (entry.state, entry.message) = (State::Failed, problem.message.clone());
+        }
+        self.problems.push(problem.about(&format!("user {user}")));
+    }
+
+    pub(super) fn report_unavailable_passwords(&mut self) {
+        let failed = self.logins.iter_mut().filter_map(|login| Some((login.account.spec.name.clone(), login.problem.take()?)));
+        for (user, problem) in failed.collect::<Vec<_>>() {
+            self.fail_user(&user, problem);
+        }
+    }
+}
+
 impl Platform<'_> {
     pub(super) async fn prepare_logins(&self, progress: &mut Progress) {
-        for (index, account) in of(self.database, self.spec).into_iter().enumerate() {
+        for account in of(self.database, self.spec) {
+            let user = account.spec.name.clone();
             match self.prepare_login(account, progress).await {
                 Ok(login) => progress.logins.push(login),
-                Err(problem) => {
-                    // The status lists the accounts in the same order.
-                    let entry = &mut progress.status.users[index];
-                    (entry.state, entry.message) = (State::Failed, problem.message.clone());
-                    progress.problems.push(problem.about(&format!("user {}", entry.name)));
-                }
+                Err(problem) => progress.fail_user(&user, problem),
             }
         }
     }
@@ -97,12 +111,12 @@ impl Platform<'_> {
     /// A generated password is stored in the Secret before the server gets it, so that an interrupted change resumes.
     async fn prepare_login(&self, account: Account, progress: &Progress) -> Result<Login, Problem> {
         let (user, request) = (&account.spec.name, rotation_request(self.database));
-        let own = match &account.spec.password_secret {
-            Some(source) => Some(self.own_password(source).await?),
-            None => None,
-        };
         let found = self.own_secret(&account.secret).await?;
         let stored = found.as_ref().map(credentials);
+        let (own, problem) = match (self.own_password(account.spec.password_secret.as_ref()).await, &stored) {
+            (Err(problem), Some(stored)) if !stored.is_edited() => (Some(stored.password.clone()), Some(problem)),
+            (own, _) => (own?, None),
+        };
         let imported = progress.peer.as_ref().filter(|_| progress.has_imported || (found.is_none() && self.is_standby()));
         let mut published =
             imported.and_then(|peer| peer.credentials(user, request)).or_else(|| stored.clone()).unwrap_or_else(|| {
@@ -117,7 +131,7 @@ impl Platform<'_> {
             (published.next, published.asked) = (Some(new_password()), request.to_owned());
         }
         let (password, keep_s) = desired_password(&account.spec, &published, own);
-        let mut login = Login { account, published, password, keep_s, found };
+        let mut login = Login { account, published, password, keep_s, problem, found };
         if !login.published.is_edited() {
             self.publish(&mut login).await?;
         }
@@ -125,12 +139,13 @@ impl Platform<'_> {
     }
 
     /// Ignores the byte order mark and line break that an editor adds to a file.
-    async fn own_password(&self, source: &SecretKey) -> Result<String, Problem> {
+    async fn own_password(&self, source: Option<&SecretKey>) -> Result<Option<String>, Problem> {
+        let Some(source) = source else { return Ok(None) };
         let key = source.key.as_deref().unwrap_or("password");
         let text = secret_value(&self.users_secret(&source.name, "passwordSecret").await?, key).unwrap_or_default();
         match text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
             "" => Err(Problem::bad_secret(format!("the key {key} of Secret {} is missing, empty or not UTF-8", source.name))),
-            password => Ok(password.to_owned()),
+            password => Ok(Some(password.to_owned())),
         }
     }
 
