@@ -190,9 +190,11 @@ impl Blueprint {
     }
 
     fn replicas_service(&self) -> Object {
-        // The only member also serves the reads.
-        let role = if self.replicas == 1 { "primary" } else { "replica" };
-        let selector = json!({ names::CLUSTER: self.cluster.as_str(), names::ROLE: role });
+        let mut selector = json!({ names::CLUSTER: self.cluster.as_str() });
+        // The only member serves the reads in any role.
+        if self.replicas != 1 {
+            selector[names::ROLE] = json!("replica");
+        }
         let ports = json!([{ "name": "db", "port": self.port, "targetPort": self.port, "protocol": "TCP" }]);
         let spec = json!({ "ipFamilyPolicy": "PreferDualStack", "selector": selector, "ports": ports });
         self.object(Kind::Service, self.cluster.replicas(), true, json!({ "spec": spec }))

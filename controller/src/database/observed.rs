@@ -273,7 +273,7 @@ pub fn pod_problem(pods: &[Pod]) -> Option<String> {
                     .map(|(container, waiting)| {
                         let lacks_image = waiting.reason.as_deref().is_some_and(|reason| reason.contains("Image"));
                         let remedy = match waiting.reason.as_deref() {
-                            _ if lacks_image => ": correct `version` or `image`, or let the node pull it".to_owned(),
+                            _ if lacks_image => format!(": correct {}, or let the node pull it", image_field(&container.name)),
                             Some("CrashLoopBackOff") => format!(": see kubectl logs {name} -c {} --previous", container.name),
                             _ => String::new(),
                         };
@@ -299,6 +299,16 @@ pub fn creation_error(events: &[Event], now: Timestamp) -> Option<String> {
     let (_, message) = messages.filter(|(at, _)| now.duration_since(*at) < EVENT_MAX_AGE).max_by_key(|(at, _)| *at)?;
     let remedy = if message.contains(QUOTA) { ": ask for a larger quota, or request less of that resource" } else { "" };
     Some(format!("{message}{remedy}"))
+}
+
+/// The field that sets a container's image.
+fn image_field(container: &str) -> &'static str {
+    match container {
+        "database" => "`version` or `image`",
+        "exporter" => "`metrics.image`",
+        _ if container.starts_with("regent-") => "`image` in Regent's chart",
+        _ => "`pod`",
+    }
 }
 
 #[cfg(test)]

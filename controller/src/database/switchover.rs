@@ -105,10 +105,10 @@ mod tests {
 
     fn with_primary(primary: u64) -> ObservedState {
         let state = |id| if id == primary { "running" } else { "streaming" };
-        let member = |id| Member { id, name: format!("shop-{id}"), state: state(id).to_owned(), ..Member::default() };
+        let member = |id| Member { id: id + 1, name: format!("shop-{id}"), state: state(id).to_owned(), ..Member::default() };
         let view = View {
-            leader: Some(0),
-            primary: Some(primary),
+            leader: Some(1),
+            primary: Some(primary + 1),
             life: 0,
             kept_by: None,
             serving: None,

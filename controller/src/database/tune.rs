@@ -138,7 +138,7 @@ mod tests {
             let tuned = tuned(json!({ "engine": "mysql", "memory": memory }));
             tuned.values["innodb_buffer_pool_size"].parse::<u64>().unwrap() / MIB
         };
-        assert_eq!(["512Mi", "1Gi", "2Gi", "16Gi"].map(pool), [128, 640, 1536, 12288]);
+        assert_eq!(["512Mi", "1Gi", "2Gi", "16Gi"].map(pool), [128, 512, 1536, 12288]);
         let postgres = tuned(json!({ "engine": "postgres" }));
         assert_eq!((postgres.values["shared_buffers"].as_str(), postgres.values["max_wal_size"].as_str()), ("512MB", "1024MB"));
     }
@@ -148,7 +148,7 @@ mod tests {
     fn mysql_buffer_pool_size_needs_no_rounding() {
         for (memory, settings, mib, instances) in [
             ("2Gi", json!({}), 1536, "1"),
-            ("1084Mi", json!({}), 640, "1"),
+            ("1212Mi", json!({}), 640, "1"),
             ("7Gi", json!({}), 5376, "2"),
             ("30Gi", json!({}), 22528, "8"),
             ("2Gi", json!({ "innodb-buffer-pool-instances": "8" }), 1024, "8"),
@@ -158,6 +158,15 @@ mod tests {
             assert_eq!(values["innodb_buffer_pool_size"], (mib * MIB).to_string(), "{memory} {settings}");
             assert_eq!(values["innodb_buffer_pool_instances"], instances, "{memory} {settings}");
         }
+    }
+
+    #[test]
+    fn a_running_mysql_keeps_the_larger_pool_of_an_earlier_release() {
+        let spec = json!({ "engine": "mysql", "cpu": "1", "memory": "1Gi" });
+        let mut settings = tuned(spec.clone()).values;
+        settings.insert("innodb_buffer_pool_size".to_owned(), (640 * MIB).to_string());
+        let current = CurrentTuning { cpu: "1".to_owned(), settings };
+        assert_eq!(Tuned::of(&serde_json::from_value(spec).unwrap(), "10Gi", Some(&current)).values, current.settings);
     }
 
     #[test]

@@ -16,6 +16,7 @@ use crate::database::stored::patch_status;
 /// Annotation: `planned` or `forced`. A suffix after `/` makes the request distinct.
 pub(crate) const PROMOTE: &str = "regent.dev/promote";
 const IN_PROGRESS: &str = "promoting";
+const NEEDS_REPLICA: &str = ": repair the replicas of the active site, or set members: 3 there";
 
 /// A manifest that still has the annotation must not promote a recreated standby.
 pub(super) fn initial_status(database: &Database) -> SiteStatus {
@@ -24,10 +25,11 @@ pub(super) fn initial_status(database: &Database) -> SiteStatus {
     SiteStatus { requested: request.clone(), message, ..SiteStatus::default() }
 }
 
-/// The agent's advice names a flag of regentctl.
+/// The agent's advice is for users of regentctl.
 fn refusal(cause: &str) -> String {
     let cause = cause.replace("the source server", "the active site");
-    format!("refused: {}", cause.replace("cut over without --lost", "ask for a planned promotion"))
+    let remedy = if cause.contains("/hand-over") && cause.contains("no healthy replica") { NEEDS_REPLICA } else { "" };
+    format!("refused: {}{remedy}", cause.replace("cut over without --lost", "ask for a planned promotion"))
 }
 
 impl Platform<'_> {
