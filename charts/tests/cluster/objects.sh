@@ -43,6 +43,10 @@ as admin POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions '{"apiVers
   "versions":[{"name":"v1","served":true,"storage":true,"schema":{"openAPIV3Schema":{"type":"object","x-kubernetes-preserve-unknown-fields":true}}}]}}' >/dev/null
 eventually as admin POST "$cuts/volumesnapshots" "$(thing snapshot.storage.k8s.io/v1 VolumeSnapshot noon)" >/dev/null
 
+as admin POST /api/v1/nodes "$(thing v1 Node some-node)" >/dev/null
+restricted_pod=',"spec":{"serviceAccountName":"shop","securityContext":{"runAsNonRoot":true,"seccompProfile":{"type":"RuntimeDefault"}},
+  "containers":[{"name":"x","image":"none","securityContext":{"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]}}}]}'
+
 # of RESOURCE: its path and an object of it, by name.
 of() {
   case $1 in
@@ -59,7 +63,8 @@ of() {
     jobs) path=/apis/batch/v1/namespaces/$databases/$1 there=check; made() { thing batch/v1 Job "$1" "$work"; } ;;
     cronjobs) path=$cronjobs there=dispose; made() { thing batch/v1 CronJob "$1" "$hourly"; } ;;
     volumesnapshots) path=$cuts/$1 there=noon; made() { thing snapshot.storage.k8s.io/v1 VolumeSnapshot "$1"; } ;;
-    pods) path=$core/$1 there=c-0 ;;
+    pods) path=$core/$1 there=c-0; made() { thing v1 Pod "$1" "$restricted_pod"; } ;;
+    nodes) path=/api/v1/$1 there=some-node ;;
     events) path=$core/$1 ;;
     databases) path=$kinds/$1 there=shop; made() { database "$1"; } ;;
     backups) path=$kinds/$1 there=shop-a; made() { backup "$1"; } ;;
@@ -78,7 +83,7 @@ keeper_request() {
   case $1/$2 in
     */status/patch) as "$keeper" PATCH "$path/$there/status?$dry" '{"status":{"says":"x"}}' $merge ;;
     persistentvolumeclaims/patch) as "$keeper" PATCH "$path/$there?$dry" '{}' $merge ;;
-    persistentvolumeclaims/create | jobs/create | volumesnapshots/create) as "$keeper" POST "$path?$dry" "$(made another)" ;;
+    persistentvolumeclaims/create | jobs/create | volumesnapshots/create | pods/create) as "$keeper" POST "$path?$dry" "$(made another)" ;;
     */get) as "$keeper" GET "$path/$there" ;;
     */list) as "$keeper" GET "$path?limit=1" ;;
     */watch) as "$keeper" GET "$path?watch=1&timeoutSeconds=1" ;;
@@ -115,7 +120,7 @@ each_verb keeper "/apis/rbac.authorization.k8s.io/v1/clusterroles/$release-datab
 for path in "/api/v1/nodes" "/apis/rbac.authorization.k8s.io/v1/clusterroles"; do
   refused "the Database controller may not read $path" forbidden as "$keeper" GET "$path"
 done
-refused "nor open a shell in a pod" "^no" kubectl auth can-i create pods/exec -n "$databases" --as "$keeper"
+refused "nor open a shell in a pod" "^no" kubectl auth can-i create pods --subresource=exec -n "$databases" --as "$keeper"
 refused "nor delete a database" forbidden as "$keeper" DELETE "$kinds/databases/shop?$dry"
 refused "nor a StatefulSet" forbidden as "$keeper" DELETE "/apis/apps/v1/namespaces/$databases/statefulsets/c?$dry"
 
@@ -124,6 +129,7 @@ sets=/apis/apps/v1/namespaces/$databases/statefulsets
 stops() { patch "$keeper" "$sets/c" '{"spec":{"replicas":0}}'; }
 eventually not stops >/dev/null || true
 refused "nor change one of yours" "its own objects only" stops
+refused "nor run a pod" "dry.run" as "$keeper" POST "$core/pods" "$(thing v1 Pod real "$restricted_pod")"
 refused "nor delete a CronJob of yours" "its own objects only" as "$keeper" DELETE "$cronjobs/yours?$dry"
 refused "nor a Secret" "its own objects only" patch "$keeper" "$core/secrets/c-regent" '{"stringData":{"token":"x"}}'
 refused "nor make it its own" "its own objects only" patch "$keeper" "$core/secrets/c-regent" '{"metadata":{"labels":{"app.kubernetes.io/managed-by":"regent-databases"}}}'
@@ -136,7 +142,7 @@ for resource in "${proxy_resources[@]}"; do
   refused "and deletes none" "its own objects only" as "$keeper" DELETE "$path/your-proxy?$dry"
 done
 of networkpolicies
-refused "nor the members' NetworkPolicy" "of a proxy only" as "$keeper" DELETE "$path/shop?$dry"
+refused "nor the members' NetworkPolicy" "of a proxy or of allowedClients only" as "$keeper" DELETE "$path/shop?$dry"
 # creates RESOURCE JQ-FILTER
 creates() { of "$1" && as "$keeper" POST "$path?$dry" "$(made more | jq -c "$2")"; }
 for change in '.selector = { a: "b" }' '.type = "NodePort"' '.externalIPs = ["192.0.2.1"]'; do
