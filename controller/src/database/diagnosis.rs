@@ -60,8 +60,11 @@ fn start_error(why_not: &str) -> Option<String> {
             && word.chars().all(|letter| letter.is_ascii_digit() || "-+:.TZ[]".contains(letter))
     };
     // A failed bootstrap of MySQL comes with its whole log. The first error there is the cause.
-    let cause =
-        exit.split("[ERROR]").nth(1).and_then(|error| error.lines().next()).or(exit.split_once(' ').map(|(_, log)| log))?;
+    let cause = exit
+        .split("[ERROR]")
+        .nth(1)
+        .and_then(|error| error.lines().next())
+        .or_else(|| exit.split_once(' ').map(|(_, log)| log))?;
     let words = cause.split_whitespace().take(MAX_WORDS).filter(|word| !varies(word) && !["GMT", "UTC"].contains(word));
     START_FAILED.iter().any(|text| context.contains(text)).then(|| words.collect::<Vec<&str>>().join(" "))
 }
