@@ -41,6 +41,7 @@ pub mod traits;
 pub mod types;
 mod user_accounts;
 pub mod verify;
+pub mod warming;
 
 use std::time::Duration;
 

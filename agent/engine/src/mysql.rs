@@ -320,6 +320,10 @@ impl Health for Mysql {
         Box::new(MysqlProfiler::new(EngineKind::Mysql, self.admin_port.clone()))
     }
 
+    fn cache_warmer(&self) -> Option<Box<dyn crate::warming::CacheWarmer>> {
+        Some(Box::new(crate::mysql_family::warming::Warmer::new(EngineKind::Mysql, self.admin_port.clone())))
+    }
+
     fn checksum_reader(&self) -> Option<Box<dyn crate::Contents>> {
         Some(Box::new(crate::verify::Mysql::new(self.admin_port.clone())))
     }

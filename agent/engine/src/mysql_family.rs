@@ -27,6 +27,7 @@ pub(crate) mod task_account;
 pub(crate) mod temporary;
 pub(crate) mod tls;
 pub mod tokens;
+pub(crate) mod warming;
 
 /// An SQL regular expression for the accounts of the agent, its health checks, cloning and replication.
 pub(crate) const REGENT_ACCOUNT_PATTERN: &str = "^regent(_check|_clone|_m[0-9]+(_async)?)?$";

@@ -73,6 +73,7 @@ mod tls;
 mod user_accounts;
 mod user_code;
 mod wal;
+mod warming;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -305,6 +306,10 @@ impl Health for Postgres {
 
     fn profiler(&self) -> Box<dyn Profiler> {
         Box::new(profiler::PostgresProfiler::new(self.status.target().clone()))
+    }
+
+    fn cache_warmer(&self) -> Option<Box<dyn crate::warming::CacheWarmer>> {
+        Some(Box::new(warming::Warmer::new(self.control.target().clone())))
     }
 
     fn checksum_reader(&self) -> Option<Box<dyn crate::Contents>> {

@@ -7,7 +7,7 @@
 //! PostgreSQL's reader is in that engine's module. Readers use separate sessions without locks, and each statement also has a
 //! server-side timeout. A read-only account reads the rows, because a query on a user's table can run that user's functions.
 
-mod account;
+pub(crate) mod account;
 mod mariadb;
 mod mysql;
 mod mysql_family;

@@ -24,6 +24,7 @@ use crate::agent_link::{AgentLink, Ticket};
 use crate::block_device::BlockDevice;
 use crate::clock::to_timespec;
 use crate::control_socket::ControlSocket;
+use crate::data_reader::DataReader;
 use crate::error::Error;
 use crate::log::Log;
 use crate::options::Options;
@@ -84,6 +85,7 @@ struct Daemon {
     probe: Probe,
     probe_ticket: Option<Ticket>,
     usage_meter: UsageMeter,
+    data_reader: DataReader,
     device: Option<BlockDevice>,
     log: Log,
     server: Option<Server>,
@@ -135,6 +137,7 @@ impl Daemon {
         let worker = Worker::start(setup.options.clone(), setup.account.clone(), wake.clone())?;
         let probe = Probe::start(setup.options.clone(), setup.account.clone(), wake.clone())?;
         let usage_meter = UsageMeter::start(wake.clone())?;
+        let data_reader = DataReader::start(setup.options.data_dir.clone(), wake.clone())?;
         // Lock the supervisor's memory, so that killing the server never waits for a page from a hung disk.
         let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
         if let Err(error) = rustix::mm::mlockall(flags) {
@@ -162,6 +165,7 @@ impl Daemon {
             probe,
             probe_ticket: None,
             usage_meter,
+            data_reader,
             log,
             server: None,
             job: None,
@@ -359,7 +363,7 @@ impl Daemon {
         {
             self.reply(ticket, result);
         }
-        if let Some((ticket, result)) = self.usage_meter.take_result() {
+        for (ticket, result) in [self.usage_meter.take_result(), self.data_reader.take_result()].into_iter().flatten() {
             self.reply(ticket, result);
         }
         if let Some(result) = self.worker.take_result() {

@@ -28,6 +28,7 @@ mod control_socket;
 mod cpu_saturation;
 mod daemon;
 mod data_dir;
+mod data_reader;
 mod error;
 pub mod external_dirs;
 mod files;

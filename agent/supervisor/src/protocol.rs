@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use crate::compat::protocol::*;
 pub use job::{ExternalDir, Job, Tool};
 pub use reply::{Exited, Hello, Refusal, RefusalKind, RpcReply, Usage};
-pub use rpc::{Expiry, Rpc, StopMode};
+pub use rpc::{DataRead, Expiry, Rpc, StopMode};
 pub use start::{FileContent, FormerPrimary, Start, StartRepair};
 
 /// The version that both sides must have.

@@ -161,6 +161,10 @@ impl Health for Mariadb {
         Box::new(MysqlProfiler::new(EngineKind::Mariadb, self.client_target.clone()))
     }
 
+    fn cache_warmer(&self) -> Option<Box<dyn crate::warming::CacheWarmer>> {
+        Some(Box::new(crate::mysql_family::warming::Warmer::new(EngineKind::Mariadb, self.client_target.clone())))
+    }
+
     fn checksum_reader(&self) -> Option<Box<dyn crate::Contents>> {
         Some(Box::new(crate::verify::Mariadb::new(self.binlog_target.clone())))
     }

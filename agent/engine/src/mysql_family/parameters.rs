@@ -28,7 +28,7 @@ const WRONG_TYPE: u16 = 1232;
 const RESTART_PREFIXES: [&str; 9] =
     ["init_", "ssl", "tls_", "admin_", "replica_parallel", "slave_parallel", "proxy_protocol", "log_error_services", "wsrep_"];
 /// The agent itself assigns variables with these prefixes, so a changed value is no drift.
-const AGENT_PREFIXES: [&str; 10] = [
+const AGENT_PREFIXES: [&str; 11] = [
     "binlog_expire",
     "expire_logs",
     "binlog_commit_wait",
@@ -37,6 +37,7 @@ const AGENT_PREFIXES: [&str; 10] = [
     "event_scheduler",
     "gtid_",
     "init_connect",
+    "innodb_buffer_pool_dump_",
     "innodb_fast_shutdown",
     "sync_",
 ];

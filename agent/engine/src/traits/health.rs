@@ -60,4 +60,9 @@ pub trait Health: Send + Sync {
     /// A reader of local table contents, with its own connection. `None` if consistency checks are unsupported.
     #[released_as(contents)]
     fn checksum_reader(&self) -> Option<Box<dyn Contents>>;
+
+    /// The default lets implementations written for an earlier release compile.
+    fn cache_warmer(&self) -> Option<Box<dyn crate::warming::CacheWarmer>> {
+        None
+    }
 }

@@ -1,4 +1,5 @@
-//! The account for consistency checks on MySQL and MariaDB. It has only `SELECT`, so it cannot call a stored function.
+//! The account for consistency checks and cache warming on MySQL and MariaDB. It has only `SELECT`, so it
+//! cannot call a stored function.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -19,7 +20,7 @@ const MYSQL_CAN_COMMIT: &str = "SELECT NOT @@GLOBAL.read_only AND (NOT @@GLOBAL.
     OR VARIABLE_VALUE + 0 >= @@GLOBAL.rpl_semi_sync_source_wait_for_replica_count) AS can \
     FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Rpl_semi_sync_source_clients'";
 
-pub(super) struct CheckAccount {
+pub(crate) struct CheckAccount {
     kind: EngineKind,
     pub(super) admin: Target,
     session_setup_sql: String,
@@ -28,7 +29,7 @@ pub(super) struct CheckAccount {
 
 impl CheckAccount {
     /// `setup` runs in each session of the account.
-    pub(super) fn new(kind: EngineKind, admin: Target, setup: String) -> Self {
+    pub(crate) fn new(kind: EngineKind, admin: Target, setup: String) -> Self {
         Self { kind, admin, session_setup_sql: setup, cached_connection: Mutex::default() }
     }
 
@@ -37,7 +38,7 @@ impl CheckAccount {
     }
 
     /// Returns the account's cached connection, or opens a new one. Creates the account if its login is refused.
-    pub(super) async fn connection(&self, call: &Call) -> Result<Arc<PersistentConnection>, EngineError> {
+    pub(crate) async fn connection(&self, call: &Call) -> Result<Arc<PersistentConnection>, EngineError> {
         let cached = self.cached_connection.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(cached) = cached
             && cached.lock(call).await.is_ok()

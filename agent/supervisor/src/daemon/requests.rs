@@ -93,11 +93,12 @@ impl Daemon {
                 })
             }),
             // Refuse while output is queued: a backlog of large replies would end the connection that renews the lease.
-            Rpc::Log if self.agent_link.as_ref().is_some_and(AgentLink::has_output) => {
+            Rpc::Log | Rpc::ReadData(_) if self.agent_link.as_ref().is_some_and(AgentLink::has_output) => {
                 Err(Error::Refused("the supervisor is busy".to_owned()))
             }
             Rpc::Log => Ok(Some(RpcReply::Said { words: self.log.recent() })),
             Rpc::Usage => self.usage_meter.request(ticket).map(|()| None),
+            Rpc::ReadData(read) => self.running_server().and_then(|_| self.data_reader.request(ticket, read)).map(|()| None),
             Rpc::Exit => self.exit(ticket),
         }
     }

@@ -84,9 +84,9 @@ pub enum RpcReply {
         /// The number of WAL pages or placeholder files written.
         parts: usize,
     },
-    /// Log output: to `Listen` and `Log`.
+    /// To `Listen`, `Log` and `ReadData`.
     Said {
-        /// The tail of standard error.
+        /// The tail of standard error, or the data in hex.
         words: String,
     },
     /// The CPU saturation check: to `Crowd`.
@@ -194,4 +194,12 @@ pub struct Exited {
     pub epoch: Option<u64>,
     /// The last 2 KiB of its standard error.
     pub tail: String,
+}
+
+impl Hello {
+    /// Whether the supervisor knows [`super::Rpc::ReadData`], which came with 0.8.
+    #[must_use]
+    pub fn reads_data(&self) -> bool {
+        self.build.as_ref().is_some_and(|build| build.0.split('.').map_while(|number| number.parse::<u32>().ok()).ge([0, 8]))
+    }
 }

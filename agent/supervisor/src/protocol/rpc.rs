@@ -1,5 +1,7 @@
 //! Supervisor requests other than jobs.
 
+use std::path::PathBuf;
+
 use serde::{Deserialize, Serialize};
 
 use super::{FileContent, Job, Start};
@@ -101,6 +103,24 @@ pub enum Rpc {
         env: Vec<(String, String)>,
         timeout_ms: u64,
     },
+    /// Reads from a file of the running server: [`super::RpcReply::Said`]. See [`super::Hello::reads_data`].
+    ReadData(DataRead),
+}
+
+/// Each path is relative to the data directory.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum DataRead {
+    /// A part of an InnoDB tablespace, or of the buffer pool dump.
+    Bytes { path: PathBuf, offset: u64, length: u64 },
+    /// A bitmap of the file's blocks in the page cache. The first block has the highest bit.
+    CachedBlocks { path: PathBuf, block_size: usize },
+}
+
+impl DataRead {
+    /// InnoDB's largest page size.
+    pub const LENGTH_MAX: u64 = 64 << 10;
 }
 
 /// How the supervisor fences the server when the lease expires.

@@ -1,0 +1,118 @@
+//! Follows the cached pages of each index from its root to the key ranges of its leaves.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use regent_supervisor::protocol::DataRead;
+
+use super::catalog::Index;
+use super::key::{Key, range_condition};
+use super::node::Node;
+use super::pool_dump::CachedPages;
+use crate::Host;
+use crate::warming::{HotSet, LOAD_BYTES, Load, Part, batches, read_data};
+
+/// Bounds the agent's memory. This many branches span at least 100 GiB.
+const BRANCHES_MAX: usize = 30_000;
+/// A table with fewer cached pages is not worth a report.
+const REPORTED_PAGES_MIN: u32 = 256;
+
+pub(super) struct Branches {
+    cached: CachedPages,
+    /// The cached pages directly above the leaves.
+    branches: Vec<Subtree>,
+    skipped: Vec<String>,
+}
+
+struct Subtree {
+    index: Arc<Index>,
+    page: u32,
+    /// The index ID and level that the page must have. `None` for a root.
+    expected: Option<(u64, usize)>,
+    start: Option<Key>,
+    end: Option<Key>,
+}
+
+impl Subtree {
+    async fn read(&self, host: &dyn Host, page_size: u64) -> Option<Node> {
+        self.index.columns.first()?;
+        let request =
+            DataRead::Bytes { path: self.index.path.clone().into(), offset: u64::from(self.page) * page_size, length: page_size };
+        let node = Node::parse(&read_data(host, request).await.ok()?, &self.index.columns)?;
+        self.expected.is_none_or(|expected| expected == (node.index_id, node.level)).then_some(node)
+    }
+
+    /// The key at which child `number` begins. InnoDB does not maintain the first key of a level.
+    fn boundary<'a>(&'a self, node: &'a Node, number: usize) -> Option<&'a Key> {
+        if number == 0 { self.start.as_ref() } else { node.children.get(number).map(|(key, _)| key).or(self.end.as_ref()) }
+    }
+
+    fn child(&self, node: &Node, number: usize) -> Self {
+        let [start, end] = [number, number + 1].map(|number| self.boundary(node, number).cloned());
+        let expected = Some((node.index_id, node.level - 1));
+        Self { index: Arc::clone(&self.index), page: node.children[number].1, expected, start, end }
+    }
+}
+
+impl Branches {
+    pub(super) async fn find(host: &dyn Host, cached: CachedPages, indexes: Vec<Index>) -> Self {
+        let roots = indexes.into_iter().filter(|index| cached.contains(index.space, index.root));
+        let mut pending: Vec<_> = roots
+            .map(|index| Subtree { page: index.root, index: Arc::new(index), expected: None, start: None, end: None })
+            .collect();
+        let mut found = Self { cached, branches: Vec::new(), skipped: Vec::new() };
+        while let Some(subtree) = pending.pop().filter(|_| found.branches.len() < BRANCHES_MAX) {
+            if matches!(subtree.expected, Some((_, 1))) {
+                found.branches.push(subtree);
+                continue;
+            }
+            match subtree.read(host, found.cached.page_size).await {
+                Some(node) if node.level <= 1 => found.branches.push(subtree),
+                Some(node) => {
+                    pending.extend(
+                        found.cached_children(&subtree, &node).into_iter().rev().map(|child| subtree.child(&node, child)),
+                    );
+                }
+                None if found.cached.count_in(subtree.index.space) < REPORTED_PAGES_MIN => {}
+                None => found.skipped.push(subtree.index.label.clone()),
+            }
+        }
+        found.skipped.sort();
+        found.skipped.dedup();
+        found
+    }
+
+    fn cached_children(&self, subtree: &Subtree, node: &Node) -> Vec<usize> {
+        (0..node.children.len()).filter(|child| self.cached.contains(subtree.index.space, node.children[*child].1)).collect()
+    }
+}
+
+#[async_trait]
+impl HotSet for Branches {
+    fn part_count(&self) -> usize {
+        self.branches.len()
+    }
+
+    async fn part(&self, host: &dyn Host, number: usize) -> Option<Part> {
+        let (branch, page_size) = (self.branches.get(number)?, self.cached.page_size);
+        let node = branch.read(host, page_size).await?;
+        let leaves = if node.level == 0 { vec![0] } else { self.cached_children(branch, &node) };
+        let scan = |run: &[usize]| {
+            let [start, end] = [run[0], run[0] + run.len()].map(|child| branch.boundary(&node, child));
+            // For `COUNT(*)`, MySQL may choose another index.
+            let sql =
+                format!("SELECT SUM(1) FROM {} WHERE {}", branch.index.from, range_condition(&branch.index.columns, start, end));
+            Load { sql, bytes: run.len() as u64 * page_size }
+        };
+        let runs =
+            leaves.chunk_by(|left, right| left + 1 == *right).flat_map(|run| run.chunks((LOAD_BYTES / page_size) as usize));
+        let mut scans: Vec<_> = runs.map(scan).collect();
+        // Conditions repeat if the keys differ only in columns that cannot be compared.
+        scans.dedup_by(|left, right| left.sql == right.sql);
+        Some(Part::Scans(batches(scans)))
+    }
+
+    fn skipped(&self) -> &[String] {
+        &self.skipped
+    }
+}
