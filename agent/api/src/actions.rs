@@ -3,6 +3,7 @@
 use regent_core::MemberId;
 use regent_core::backup::RestoreOptions;
 use regent_core::requests::{ChangePrimary, HandOver, PATHS_WITH_DRY_RUN, Recover, Reinitialize, Restore, TakeBack, Verify};
+use regent_core::switchover;
 use regent_core::view::ClusterView;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -25,14 +26,6 @@ pub(crate) fn parse_action(path: &str, body: Value, backend: &dyn Backend, query
     // These flags are query parameters, because older agents reject unknown fields in the body.
     let (dry_run, take_over) = (flag(query, "dry_run"), flag(query, "take_over"));
     Ok(Some(match path {
-        "/switchover" => {
-            let change: ChangePrimary = parse_body(body)?;
-            if change.allow_data_loss {
-                return Err(ActError::Invalid("a switchover never loses data: use /failover for allow_data_loss".to_owned()));
-            }
-            let to = target_member(&change, &backend.cluster())?;
-            Action::Switchover { to, force: change.force, take_over, dry_run: dry_run || change.dry_run }
-        }
         "/failover" => {
             let change: ChangePrimary = parse_body(body)?;
             let to = target_member(&change, &backend.cluster())?;
@@ -79,6 +72,25 @@ pub(crate) fn parse_action(path: &str, body: Value, backend: &dyn Backend, query
         }
         _ => return Ok(None),
     }))
+}
+
+pub(crate) fn switchover_action(body: Value, backend: &dyn Backend, query: &Query) -> Result<Action, ActError> {
+    let change: ChangePrimary = parse_body(body)?;
+    if change.allow_data_loss {
+        return Err(ActError::Invalid("a switchover never loses data: use /failover for allow_data_loss".to_owned()));
+    }
+    let (to, dry_run) = (target_member(&change, &backend.cluster())?, flag(query, "dry_run") || change.dry_run);
+    Ok(Action::Switchover { to, force: change.force, take_over: flag(query, "take_over"), dry_run })
+}
+
+/// Removes the options from the body of `POST /switchover`.
+pub(crate) fn take_switchover_options(body: &mut Value, query: &Query) -> Result<switchover::Options, ActError> {
+    let mut options: switchover::Options = parse_body(body.clone())?;
+    options.progress = flag(query, "progress");
+    if let Value::Object(fields) = body {
+        fields.retain(|name, _| !switchover::Options::FIELDS.contains(&name.as_str()));
+    }
+    Ok(options)
 }
 
 /// Rejects a request with a `dry_run` flag that `path` would ignore. Otherwise the agent would make a change that the client only

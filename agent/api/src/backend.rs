@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use regent_core::backup::{BackupStatus, RestoreAction, RestoreOptions, RestoreStatus};
+use regent_core::switchover;
 use regent_core::view::{ClusterView, MemberView, SiteView};
 use regent_core::{Epoch, MemberId, Settings};
 
@@ -25,6 +26,14 @@ pub trait Backend: Send + Sync {
     /// The current cluster status from the Raft leader, for users. May wait briefly for the leader's reply.
     async fn told_cluster(&self) -> ClusterView {
         self.cluster()
+    }
+
+    /// Runs an [`Action::Switchover`]. The default lets implementations written for an earlier release compile.
+    async fn run_switchover(&self, action: Action, options: switchover::Options) -> Result<serde_json::Value, ActError> {
+        if options.keep_sessions {
+            return Err(ActError::Invalid("this agent does not support keep_sessions".to_owned()));
+        }
+        self.run_action(action).await
     }
 
     /// The committed cluster settings.

@@ -47,7 +47,7 @@ impl Handler {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         let is_head = request.method() == Method::HEAD;
-        let is_operation = operations::PATHS.contains(&request.uri().path());
+        let is_operation = operations::PATHS.contains(&request.uri().path()) || request.uri().path() == "/switchover";
         let limit = if is_operation { operations::TIMEOUT } else { self.request_timeout };
         let mut reply = match timeout(limit, self.route(request, peer)).await {
             Ok(reply) => reply,
@@ -86,7 +86,7 @@ impl Handler {
         }
         let (methods, private): (_, &[Method]) = match path {
             "/config" => ("GET, HEAD, PATCH, PUT", &[Method::PATCH, Method::PUT]),
-            "/parameters" | "/unlogged-tables" => ("GET", &[Method::GET]),
+            "/parameters" | "/unlogged-tables" | "/warming" | "/proxies" => ("GET", &[Method::GET]),
             "/journal" | "/configuration" | "/restart" => ("GET, POST", &[Method::GET, Method::POST]),
             "/log-level" => ("PUT", &[Method::PUT]),
             "/backups" | "/restore" => ("GET, HEAD, POST", &[Method::POST]),
@@ -138,13 +138,23 @@ impl Handler {
         if path == "/config" {
             return self.configure(body, method == Method::PATCH, dry_run).await;
         }
+        if path == "/switchover" {
+            return reply_with_member_names(&self.names(), self.switch_over(body, query).await);
+        }
         match actions::parse_action(path, body, self.backend.as_ref(), query) {
-            Ok(Some(action @ Action::Switchover { dry_run: true, .. })) if query::flag(query, "proxies") => {
-                reply_with_member_names(&self.names(), self.dry_run_with_proxies(action).await)
-            }
             Ok(Some(action)) => self.run(action).await,
             Ok(None) => error_reply(StatusCode::NOT_FOUND, "no such action"),
             Err(error) => action_error_reply(&error),
+        }
+    }
+
+    async fn switch_over(&self, mut body: Value, query: &Query) -> Result<Value, ActError> {
+        let options = actions::take_switchover_options(&mut body, query)?;
+        match actions::switchover_action(body, self.backend.as_ref(), query)? {
+            action @ Action::Switchover { dry_run: true, .. } if query::flag(query, "proxies") => {
+                self.dry_run_with_proxies(action, options).await
+            }
+            action => self.backend.run_switchover(action, options).await,
         }
     }
 

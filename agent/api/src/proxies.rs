@@ -1,6 +1,8 @@
 //! The interface that the agent implements for `regent proxy`. [`regent_proxyapi`] describes the messages.
 
 use async_trait::async_trait;
+use regent_core::switchover;
+use regent_proxyapi::maintenance::FullView;
 use regent_proxyapi::programs::StoredPrograms;
 use regent_proxyapi::{Certificate, CertificateRequest, Login, Report, UnmovableSession, UserVariables, Verifier, View, Watch};
 use serde::Serialize;
@@ -13,6 +15,11 @@ use crate::ActError;
 pub trait ProxyBackend: Send + Sync {
     /// Registers a proxy, and long-polls until the cluster view differs from the one that the proxy has.
     async fn watch(&self, watch: Watch) -> Result<View, ActError>;
+
+    /// Like [`Self::watch`], for a proxy that knows [`regent_proxyapi::maintenance`].
+    async fn watch_full(&self, watch: Watch) -> Result<FullView, ActError> {
+        self.watch(watch).await.map(FullView::from)
+    }
 
     /// Records a proxy's reply to a request to hold (drain) or list (survey) its sessions. A late reply is ignored.
     #[released_as(report)]
@@ -37,6 +44,11 @@ pub trait ProxyBackend: Send + Sync {
     /// Asks every registered proxy which sessions a switchover would close.
     #[released_as(survey)]
     async fn survey_sessions(&self) -> Vec<ProxySessions>;
+
+    /// Like [`Self::survey_sessions`], for a switchover with these options.
+    async fn survey_for(&self, _options: switchover::Options) -> Vec<ProxySessions> {
+        self.survey_sessions().await
+    }
 }
 
 /// One proxy's sessions, in the reply to a switchover dry run.

@@ -8,6 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 /// The first segment of each key.
+pub const ALL_SECTIONS: &[&str] =
+    &["parameters", "client_rules", "client_maps", "backup", "notifications", "tokens", "switchover", "warming"];
+/// The sections of release 0.6. The length is part of its type, so it cannot grow.
 pub const SECTIONS: [&str; 6] = ["parameters", "client_rules", "client_maps", "backup", "notifications", "tokens"];
 /// Stands for a secret in every reply. In a request it keeps the current secret.
 pub const MASK: &str = "(secret)";

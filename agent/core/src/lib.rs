@@ -57,6 +57,7 @@ pub mod shutdown;
 pub mod standby;
 pub mod state;
 pub mod status_keys;
+pub mod switchover;
 pub mod time;
 pub mod verify;
 pub mod versions;

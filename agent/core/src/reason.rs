@@ -190,6 +190,10 @@ reasons! {
         "Correct the option, file or address that the message names.";
     SetupFailed: "Creating certificates or preparing a pod failed, and no more specific code applies.",
         "Check the paths and permissions that the message names.";
+    Preparing: "A switchover is warming its target, or saving the proxies' idle sessions. Writes continue.",
+        "Repeat the request within 15 s. `regentctl switchover` does that by itself.";
+    SessionsWouldClose: "A switchover that must keep all sessions was aborted. The primary is unchanged.",
+        "End the sessions that `regentctl switchover --dry-run` lists, or raise `--drain-timeout`.";
 }
 
 impl Reason {

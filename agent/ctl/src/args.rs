@@ -89,8 +89,14 @@ pub(crate) enum Command {
     /// Switch the primary role to a replica. Writes continue while replicas catch up.
     #[command(after_help = "Examples:
   regentctl switchover --dry-run --wait 1s   # check for blockers
-  regentctl switchover --to m2 --wait 10m")]
-    Switchover(PromoteArgs),
+  regentctl switchover --to m2 --wait 10m
+  regentctl switchover --keep-sessions --drain-timeout 10s")]
+    Switchover(crate::change::SwitchoverArgs),
+    /// Show how warm each replica's cache is.
+    #[command(after_help = "Examples:
+  regentctl warming
+  regentctl config set warming.max_rate_mb=50")]
+    Warming,
     /// Promote a replica and wait for the result. Without --allow-data-loss this is a switchover.
     #[command(after_help = "Examples:
   regentctl failover --to m2 --allow-data-loss --dry-run")]

@@ -6,12 +6,13 @@ use std::time::Duration;
 use regent_client::Method;
 use regent_core::requests::{ChangePrimary, Recover, Reinitialize};
 use regent_core::state::{HistoryEntry, Outcome, PromotionReason};
+use regent_core::switchover::Options;
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, MemberId, Reason};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::args::{Output, PromoteArgs};
+use crate::args::{Output, PromoteArgs, parse_duration};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::member::find;
@@ -23,14 +24,41 @@ use crate::terminal;
 const CUTOVER: (&str, &str) = ("cutover", "/switchover?take_over");
 /// An agent replies within this time, even if the change is still in progress.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
+/// The reply to a switchover also waits for the proxies.
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(62);
+const SWITCHOVER: &str = "switchover";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct SwitchoverArgs {
+    #[command(flatten)]
+    change: PromoteArgs,
+    /// Abort rather than close a session of a proxy.
+    #[arg(long)]
+    keep_sessions: bool,
+    /// Let the proxies' transactions run this long, from 500ms to 20s. The default is switchover.drain_timeout_ms, or 2s.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    drain_timeout: Option<Duration>,
+    /// Warm the target's cache for at most this long, from 0 to 1h. The default is switchover.warm_timeout_s, or 60s.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_or_zero)]
+    warm_timeout: Option<Duration>,
+}
+
+fn parse_duration_or_zero(text: &str) -> Result<Duration, String> {
+    if matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { parse_duration(text) }
+}
+
 /// Planned change of primary.
-pub(crate) async fn switchover(client: &Client, args: &PromoteArgs, output: Output) -> Result<(), Failure> {
-    // `proxies` makes the dry run also list the sessions that the proxies would close. It is a query parameter, because older
-    // agents ignore unknown parameters but reject unknown body fields.
-    let path = if args.dry_run { "/switchover?proxies" } else { "/switchover" };
-    promote(client, ("switchover", path), args, &switchover_body(args, args.dry_run), output).await
+pub(crate) async fn switchover(client: &Client, args: &SwitchoverArgs, output: Output) -> Result<(), Failure> {
+    let mut options = Options::default();
+    options.keep_sessions = args.keep_sessions;
+    options.drain_timeout_ms = args.drain_timeout.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+    options.warm_timeout_s = args.warm_timeout.map(|time| time.as_secs());
+    let mut body = switchover_body(&args.change, args.change.dry_run);
+    json!(options).as_object().into_iter().flatten().for_each(|(name, value)| body[name] = value.clone());
+    // These are query parameters, because older agents ignore unknown parameters but reject unknown body fields.
+    let path = if args.change.dry_run { "/switchover?proxies" } else { "/switchover?progress" };
+    promote(client, (SWITCHOVER, path), &args.change, &body, output).await
 }
 
 fn switchover_body(args: &PromoteArgs, dry_run: bool) -> Value {
@@ -212,7 +240,10 @@ async fn promote(
     let (view, entry) = wait_for_promotion(client, action, &before, args.wait).await?;
     let mismatch = unexpected_outcome(action, args, (&before, &view), &entry);
     if mismatch.is_none() || output == Output::Json {
-        crate::print_status(output, "/history", &entry, || summary(action, &view, &entry))?;
+        let tally = if action == SWITCHOVER { crate::proxies::tally(client).await } else { Value::Null };
+        let mut result = json!(entry);
+        tally.as_object().into_iter().flatten().for_each(|(name, value)| result[name] = value.clone());
+        crate::print_status(output, "/history", &result, || summary(action, &view, &entry) + &crate::proxies::describe(&tally))?;
     }
     mismatch.map_or(Ok(()), |message| Err(Failure::Refused(message)))
 }
@@ -226,13 +257,18 @@ async fn send_when_ready(
     before: &ClusterView,
     timeout: Duration,
 ) -> Result<Value, Failure> {
-    let (slow_client, started) = (client.with_min_timeout(REPLY_TIMEOUT), Instant::now());
+    let (slow_client, started) = (client.with_min_timeout(PROMOTE_TIMEOUT), Instant::now());
+    let mut blocked = Duration::ZERO;
     loop {
+        let attempt = Instant::now();
         let blocker = match slow_client.send_change(Method::POST, path, body).await {
             Err(Failure::NotReady(blocker)) => blocker,
             reply => return reply,
         };
-        if started.elapsed() >= timeout {
+        // The preparation has its own deadlines.
+        let is_blocked = !Reason::Preparing.is_in(&blocker);
+        blocked += if is_blocked { attempt.elapsed() + POLL_INTERVAL } else { Duration::ZERO };
+        if is_blocked && blocked >= timeout {
             return Err(Failure::Refused(format!(
                 "the {action} would stall writes: {blocker}. Nothing was changed. Remove the cause, or allow more time with --wait"
             )));

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use outcome::Outcome;
 use regent_client::Method;
-use regent_core::configuration::{Configuration, SECTIONS, Values, section};
+use regent_core::configuration::{ALL_SECTIONS, Configuration, Values, section};
 use regent_core::server_settings::canonical_name;
 use serde_json::{Value, json};
 
@@ -90,7 +90,7 @@ pub(crate) struct ChangeOptions {
 }
 
 fn is_configuration(assignment: &str) -> bool {
-    SECTIONS.contains(&section(assignment.split('=').next().unwrap_or_default()))
+    ALL_SECTIONS.contains(&section(assignment.split('=').next().unwrap_or_default()))
 }
 
 pub(crate) async fn run(client: &Client, command: ConfigCommand, output: Output) -> Result<(), Failure> {
@@ -156,7 +156,7 @@ fn parse_assignments(assignments: &[String], from_file: &[String]) -> Result<Val
         if !is_configuration(key) {
             return Err(Failure::Usage(format!(
                 "'{key}' is in none of {}: change cluster settings in a command of their own",
-                SECTIONS.join(", ")
+                ALL_SECTIONS.join(", ")
             )));
         }
         let value = if index < assignments.len() {
@@ -176,7 +176,7 @@ fn unset(current: &Configuration, keys: &[String]) -> Result<Value, Failure> {
     if let Some(key) = keys.iter().find(|key| !is_configuration(key) || key.contains('=')) {
         return Err(Failure::Usage(format!(
             "'{key}' is not a key in {}: for a cluster setting, set the value null",
-            SECTIONS.join(", ")
+            ALL_SECTIONS.join(", ")
         )));
     }
     for key in keys.iter().filter(|key| !current.values.keys().any(|set| canonical_name(set).starts_with(&canonical_name(key)))) {

@@ -41,6 +41,7 @@ mod token;
 mod tunnels;
 mod upgrade;
 mod verify;
+mod warming;
 mod watch;
 
 use std::io::{IsTerminal, Write};
@@ -160,6 +161,7 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Kill(args) => sql::kill(&client, &args, output).await,
         Command::Token { command } => token::run_in_cluster(&client, &command, output).await,
         Command::Reinit { member, force, yes } => change::reclone(&client, &member, force, yes, output).await,
+        Command::Warming => warming::run(&client, output).await,
         Command::Verify { member, now, wait } => verify::run(&client, member.as_deref(), now, wait, output).await,
         Command::Recover { member, dry_run, yes } => change::recover(&client, &member, dry_run, yes, output).await,
         Command::Backup { command } => backup::run(&client, &command, output).await,

@@ -1,27 +1,41 @@
-//! The proxies in a switchover's dry run, and the sessions that they would close.
+//! The sessions that the proxies would close in a switchover, or have closed.
+
+use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::client::Client;
 use crate::tables;
 
-/// The lines that follow the dry run's message. Empty without proxies.
+/// The fields `proxies` and `closed_sessions` of a switchover's result. Null without proxies, or with an older agent.
+pub(crate) async fn tally(client: &Client) -> Value {
+    let mut tally: Value =
+        client.authenticated().with_min_timeout(Duration::from_secs(5)).get("/proxies").await.unwrap_or_default();
+    let Some(proxies) = tally["proxies"].as_array().filter(|proxies| !proxies.is_empty()) else { return Value::Null };
+    let closed: Option<u64> = proxies.iter().map(|proxy| proxy["closed"].as_u64().filter(|_| proxy["answered"] == true)).sum();
+    tally["closed_sessions"] = closed.into();
+    tally
+}
+
+/// The lines that follow the message of a dry run or a result. Empty without proxies.
 pub(crate) fn describe(plan: &Value) -> String {
     plan["proxies"].as_array().into_iter().flatten().map(describe_proxy).collect()
 }
 
 fn describe_proxy(proxy: &Value) -> String {
-    let [name, sessions, unmovable] = ["name", "sessions", "unmovable"].map(|field| sanitized_text(&proxy[field]));
+    let (count_field, verdict) = if proxy["closed"].is_null() { ("unmovable", "cannot move") } else { ("closed", "closed") };
+    let [name, sessions, count] = ["name", "sessions", count_field].map(|field| sanitized_text(&proxy[field]));
     if proxy["answered"] != true {
         return format!("\nproxy {name}: did not answer, so its sessions may be closed");
     }
     let plural = if sessions == "1" { "" } else { "s" };
-    let mut lines = format!("\nproxy {name}: {sessions} session{plural}, {unmovable} cannot move");
+    let mut lines = format!("\nproxy {name}: {sessions} session{plural}, {count} {verdict}");
     let row = |session: &Value| ["id", "user", "client", "reason", "detail"].map(|field| sanitized_text(&session[field]));
     let rows: Vec<_> = proxy["listed"].as_array().into_iter().flatten().map(row).collect();
     if !rows.is_empty() {
         lines += &format!("\n{}", tables::plain(["SESSION", "USER", "CLIENT", "REASON", "DETAIL"], &rows));
     }
-    match proxy["unmovable"].as_u64().unwrap_or(0).saturating_sub(rows.len() as u64) {
+    match proxy[count_field].as_u64().unwrap_or(0).saturating_sub(rows.len() as u64) {
         0 => lines,
         more => format!("{lines}\n and {more} more"),
     }

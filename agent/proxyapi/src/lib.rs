@@ -3,6 +3,7 @@
 //! Each request is a `POST` with a JSON body and a bearer token, over TLS. Only the proxy sends requests, so agents need no list
 //! of proxies. Unknown fields are ignored, which lets neighbouring releases work together.
 
+pub mod maintenance;
 pub mod programs;
 mod verifier;
 
@@ -30,9 +31,9 @@ pub const CERTIFICATE: &str = "/proxy/certificate";
 
 /// An agent answers a [`Watch`] after this time, even if nothing has changed.
 pub const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest time that a switchover waits for open transactions.
+/// How long a switchover waits for open transactions by default.
 pub const DRAIN_BUDGET: Duration = Duration::from_secs(2);
-/// A proxy answers a survey (a request to list the sessions that a switchover would close) within this time.
+/// A proxy before 0.8 answers a survey (a request to list the sessions that a switchover would close) within this time.
 pub const SURVEY_TIMEOUT: Duration = Duration::from_millis(2500);
 /// An agent reads the stored programs within this time.
 pub const STORED_PROGRAMS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -135,7 +136,7 @@ pub struct Report {
     pub id: u64,
     /// How many sessions the proxy has.
     pub sessions: u64,
-    /// How many sessions a switchover would close. Surveys only.
+    /// How many sessions a switchover would close.
     pub unmovable: u64,
     /// The first [`LISTED_MAX`] sessions that a switchover would close.
     pub listed: Vec<UnmovableSession>,

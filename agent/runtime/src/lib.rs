@@ -21,8 +21,10 @@ mod server;
 mod shared;
 mod shutdown;
 mod standby;
+mod switchover;
 mod task;
 mod tick;
+mod warming;
 
 pub use event_loop::start::{run, run_on_host};
 pub use process::{Exit, HostProcess};

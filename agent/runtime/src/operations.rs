@@ -38,7 +38,7 @@ pub(crate) struct Operations {
     host_files: Arc<Config>,
     /// `None` in a pod.
     process: Option<Arc<dyn HostProcess>>,
-    engine: Option<Arc<dyn DatabaseEngine>>,
+    pub(crate) engine: Option<Arc<dyn DatabaseEngine>>,
     /// The cluster configuration that this member has saved and uses.
     adopted: watch::Sender<Arc<Configuration>>,
     /// The host's files with the adopted configuration applied.

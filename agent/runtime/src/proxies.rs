@@ -3,6 +3,7 @@
 
 pub(crate) mod backend;
 pub(crate) mod lossless;
+mod steps;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,19 +14,20 @@ use regent_access::address_rules::Forwarder;
 use regent_api::{ActError, ProxySessions};
 use regent_core::{EngineKind, Epoch, MemberId};
 use regent_node::random;
-use regent_proxyapi::{Drain, LISTED_MAX, Report, SURVEY_TIMEOUT, Version, View, WATCH_TIMEOUT, Watch};
-use tokio::sync::watch;
+use regent_proxyapi::maintenance::{FullView, Step};
+use regent_proxyapi::{LISTED_MAX, Report, Version, View, WATCH_TIMEOUT, Watch};
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 const PROXIES_MAX: usize = 1000;
 const NAME_MAX: usize = 253;
 /// A proxy stays registered for this long between two watches.
 const REGISTRATION_GRACE: Duration = Duration::from_secs(1);
-/// Time allowed for a survey request to reach a proxy and for its report to come back.
-const ROUND_TRIP: Duration = Duration::from_millis(500);
 
 pub(crate) struct Proxies {
-    view: watch::Sender<View>,
+    view: watch::Sender<FullView>,
+    early_drain: watch::Sender<Option<steps::EarlyDrain>>,
+    survey_turn: Mutex<()>,
     registry: watch::Sender<BTreeMap<u64, Proxy>>,
 }
 
@@ -35,9 +37,11 @@ struct Proxy {
     address: Option<IpAddr>,
     clients: Vec<Network>,
     open_watches: usize,
+    /// It knows [`regent_proxyapi::maintenance`].
+    knows_steps: bool,
     /// Set while no watch is open.
     expires: Option<Instant>,
-    /// Its answers to the latest drain and survey, by their IDs.
+    /// Its answers to the running requests, by their IDs.
     reports: BTreeMap<u64, Report>,
 }
 
@@ -59,11 +63,12 @@ impl Proxies {
             drain: None,
             survey: None,
         };
-        Self { view: watch::Sender::new(view), registry: watch::Sender::default() }
+        let (early_drain, survey_turn, registry) = Default::default();
+        Self { view: watch::Sender::new(view.into()), early_drain, survey_turn, registry }
     }
 
     /// Edits the view. If that changes it, all watches return.
-    pub(crate) fn publish(&self, edit: impl FnOnce(&mut View)) {
+    pub(crate) fn publish(&self, edit: impl FnOnce(&mut FullView)) {
         self.view.send_if_modified(|view| {
             let before = view.clone();
             edit(view);
@@ -84,43 +89,17 @@ impl Proxies {
         self.view.borrow().drain.is_some()
     }
 
-    /// Asks proxies to hold their sessions, and waits until they do. Returns whether any proxy is registered. The event loop ends
-    /// the drain.
-    pub(crate) async fn drain(&self, budget: Duration) -> bool {
-        let (id, started) = (random::number(), Instant::now());
-        let drain = Drain { id, budget_ms: u64::try_from(budget.as_millis()).unwrap_or(u64::MAX) };
-        // Drain only if this member is still the primary: a failover may have happened since the switchover began.
-        self.publish(|view| {
-            view.drain = view.primary.as_ref().is_some_and(|primary| primary.member == view.member).then_some(drain)
-        });
-        let proxies = if self.is_draining() { self.collect_reports(id, budget).await } else { Vec::new() };
-        if proxies.is_empty() {
-            return false;
-        }
-        let unanswered: Vec<_> = proxies.iter().filter(|proxy| !proxy.answered).map(|proxy| &proxy.name).collect();
-        if !unanswered.is_empty() {
-            tracing::warn!(proxies = ?unanswered, "Proxies did not report the drain in time; the switchover may close their sessions");
-        }
-        tracing::info!(proxies = proxies.len(), took = ?started.elapsed(), "Drained the proxies");
-        true
+    pub(crate) fn any(&self) -> bool {
+        self.registry.borrow().values().any(|proxy| proxy.is_registered(Instant::now()))
     }
 
-    async fn survey_sessions(&self) -> Vec<ProxySessions> {
-        // Concurrent dry runs share one survey.
-        let mut id = random::number();
-        self.publish(|view| id = *view.survey.get_or_insert(id));
-        let _end = OnDrop(|| self.publish(|view| view.survey = view.survey.filter(|running| *running != id)));
-        let mut proxies = self.collect_reports(id, SURVEY_TIMEOUT + ROUND_TRIP).await;
-        proxies.sort_by(|a, b| a.name.cmp(&b.name));
-        proxies
-    }
-
-    /// Waits until every proxy has reported `id` or is gone, but at most for `limit`.
-    async fn collect_reports(&self, id: u64, limit: Duration) -> Vec<ProxySessions> {
+    /// Waits until every proxy has reported the ID that is `expected` of it or is gone, but at most for `limit`.
+    async fn collect_reports(&self, expected: impl Fn(&Proxy) -> Option<u64>, limit: Duration) -> Vec<ProxySessions> {
         let (deadline, mut registry, mut pending) = (Instant::now() + limit, self.registry.subscribe(), BTreeMap::new());
         loop {
             let (now, mut wait_until) = (Instant::now(), None);
             for (key, proxy) in registry.borrow_and_update().iter().filter(|(_, proxy)| proxy.is_registered(now)) {
+                let Some(id) = expected(proxy) else { continue };
                 let (_, report) = pending.entry(*key).or_insert_with(|| (proxy.name.clone(), None));
                 *report = report.take().or_else(|| proxy.reports.get(&id).cloned());
                 if report.is_none() {
@@ -134,11 +113,13 @@ impl Proxies {
             let (answered, Report { sessions, unmovable, listed, .. }) = (report.is_some(), report.unwrap_or_default());
             ProxySessions { name, answered, sessions, unmovable, listed }
         };
-        pending.into_values().map(result).collect()
+        let mut proxies: Vec<_> = pending.into_values().map(result).collect();
+        proxies.sort_by(|a, b| a.name.cmp(&b.name));
+        proxies
     }
 
-    async fn watch(&self, watch: Watch) -> Result<View, ActError> {
-        if !self.registry.send_if_modified(|registry| register(registry, &watch)) {
+    async fn watch(&self, watch: Watch, knows_steps: bool) -> Result<FullView, ActError> {
+        if !self.registry.send_if_modified(|registry| register(registry, &watch, knows_steps)) {
             return Err(ActError::Unavailable(format!("this agent serves at most {PROXIES_MAX} proxies: run fewer")));
         }
         let _end = OnDrop(|| {
@@ -154,7 +135,8 @@ impl Proxies {
     fn record_report(&self, mut report: Report) {
         let running = {
             let view = self.view.borrow();
-            [view.drain.map(|drain| drain.id), view.survey]
+            let stalled_id = if let Some((_, Step::Hold { stalled_id })) = view.step { stalled_id } else { None };
+            [view.drain.map(|drain| drain.id), view.survey, view.tally, view.step.map(|(id, _)| id), stalled_id]
         };
         report.listed.truncate(LISTED_MAX);
         self.update(report.proxy, |proxy| {
@@ -169,7 +151,7 @@ impl Proxies {
 }
 
 /// Returns false if the registry is full.
-fn register(registry: &mut BTreeMap<u64, Proxy>, watch: &Watch) -> bool {
+fn register(registry: &mut BTreeMap<u64, Proxy>, watch: &Watch, knows_steps: bool) -> bool {
     if !registry.contains_key(&watch.proxy) {
         let now = Instant::now();
         registry.retain(|_, proxy| proxy.is_registered(now));
@@ -180,6 +162,7 @@ fn register(registry: &mut BTreeMap<u64, Proxy>, watch: &Watch) -> bool {
     let proxy = registry.entry(watch.proxy).or_default();
     proxy.name = watch.name.chars().take(NAME_MAX).collect();
     (proxy.address, proxy.clients) = (watch.address, watch.clients.clone());
+    proxy.knows_steps = knows_steps;
     proxy.open_watches += 1;
     proxy.expires = None;
     true
@@ -212,22 +195,19 @@ mod tests {
         proxies.publish(|view| {
             view.primary = Some(Primary { member: view.member, address: String::new(), writable: true, trust: None })
         });
-        assert_eq!(proxies.drain(budget).now_or_never(), Some(false));
+        assert!(proxies.drain(budget).now_or_never().unwrap().is_empty());
         let earlier = proxies.view.borrow().clone();
-        let mut watch = pin!(proxies.watch(Watch {
-            proxy: 7,
-            name: "web".to_owned(),
-            seen: Some(earlier.version),
-            clients: Vec::new(),
-            address: None
-        }));
+        let mut watch = pin!(proxies.watch(
+            Watch { proxy: 7, name: "web".to_owned(), seen: Some(earlier.version), clients: Vec::new(), address: None },
+            false
+        ));
         let mut drain = pin!(proxies.drain(budget));
         assert!(watch.as_mut().now_or_never().is_none() && drain.as_mut().now_or_never().is_none());
         let report = |view: &View| proxies.record_report(Report { proxy: 7, id: view.drain.unwrap().id, ..Report::default() });
         report(&earlier);
-        assert_eq!(drain.as_mut().now_or_never(), None);
+        assert!(drain.as_mut().now_or_never().is_none());
         report(&watch.await.unwrap());
-        assert_eq!(drain.now_or_never(), Some(true));
+        assert!(drain.now_or_never().unwrap()[0].answered);
         assert!(proxies.is_draining());
     }
 }

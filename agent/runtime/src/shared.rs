@@ -10,6 +10,7 @@ use regent_core::lineage::Lineage;
 use regent_core::member::StartupAction;
 use regent_core::member_names::MemberNames;
 use regent_core::message::{PeerReply, PeerRequest};
+use regent_core::switchover::Policy;
 use regent_core::view::{ClusterView, MemberView, VolumeView};
 use regent_core::{ClusterState, MemberId};
 use regent_engine::Host;
@@ -116,6 +117,8 @@ pub(crate) struct Shared {
     pub(crate) external: Option<ExternalPrimary>,
     pub(crate) migration: logical::MigrationHandle,
     pub(crate) proxies: Proxies,
+    pub(crate) preparation: crate::switchover::primary::Preparation,
+    pub(crate) warming: crate::warming::Warming,
     pub(crate) operations: crate::operations::Operations,
     /// How long the last demotion's preparation took, drain included. Zero without proxies.
     pub(crate) demotion_prepare_time: watch::Sender<Duration>,
@@ -128,6 +131,10 @@ impl Shared {
 
     pub(crate) fn state(&self) -> Arc<ClusterState> {
         Arc::clone(&self.consensus().state().borrow().state)
+    }
+
+    pub(crate) fn switchover_policy(&self) -> Policy {
+        Policy::of(&self.state().operations.configuration.values)
     }
 
     pub(crate) fn with_names(&self, text: &str) -> String {

@@ -33,7 +33,9 @@ pub(crate) async fn leave(preflight: Preflight, budget: Duration) {
             let _timed_out = timeout(SWITCHOVER_WAIT.min(budget / 4), until_switchover_is_possible(&shared)).await;
             return preflight.leave_when_ready(budget.saturating_sub(started.elapsed())).await;
         }
-        let _timed_out = timeout(budget, await_primary_shutdown(&shared)).await;
+        // The step lasts until the agent exits.
+        std::mem::forget(shared.proxies.evacuate(shared.switchover_policy().drain_timeout, budget / 2).await);
+        let _timed_out = timeout(budget.saturating_sub(started.elapsed()), await_primary_shutdown(&shared)).await;
         send_leave(budget.saturating_sub(started.elapsed())).await;
     };
     // Skip the switchover if no member can take over. This also runs on a replica, whose promotion may be under way.

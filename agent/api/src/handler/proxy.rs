@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use hyper::http::request::Parts;
 use regent_connlimit::{Eviction, Limiter, Limits};
+use regent_core::switchover;
+use regent_proxyapi::maintenance::CAPABILITY;
 use regent_proxyapi::{CERTIFICATE, LOGIN, REPORT, STORED_PROGRAMS, USER_VARIABLES, WATCH, Watch};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -33,6 +35,9 @@ impl ProxyHandler {
 
     async fn dispatch(&self, path: &str, body: &[u8], peer: &Peer) -> Result<Value, ActError> {
         Ok(match path {
+            WATCH if parse::<Value>(body)?[CAPABILITY] == true => {
+                json!(self.backend.watch_full(Watch { address: peer.address, ..parse(body)? }).await?)
+            }
             WATCH => json!(self.backend.watch(Watch { address: peer.address, ..parse(body)? }).await?),
             LOGIN => json!(self.backend.verify_login(parse(body)?).await?),
             USER_VARIABLES => json!(self.backend.user_variables().await?),
@@ -62,10 +67,10 @@ impl Handler {
 
     /// Runs a switchover dry run, and adds to its plan the sessions that each proxy would close. The proxies are asked only if
     /// the dry run succeeds, so that retries of a failing dry run do not disturb sessions.
-    pub(super) async fn dry_run_with_proxies(&self, action: Action) -> Result<Value, ActError> {
-        let mut plan = self.backend.run_action(action).await?;
+    pub(super) async fn dry_run_with_proxies(&self, action: Action, options: switchover::Options) -> Result<Value, ActError> {
+        let mut plan = self.backend.run_switchover(action, options).await?;
         let Some(proxies) = &self.proxies else { return Ok(plan) };
-        let surveyed = proxies.backend.survey_sessions().await;
+        let surveyed = proxies.backend.survey_for(options).await;
         if !surveyed.is_empty() {
             plan["proxies"] = json!(surveyed);
         }

@@ -23,6 +23,8 @@ struct Document {
     client_maps: Option<String>,
     backup: Option<BTreeMap<String, Value>>,
     notifications: Option<BTreeMap<String, Values>>,
+    switchover: Option<Values>,
+    warming: Option<Values>,
 }
 
 /// Reads a file or standard input, without a byte order mark and with Unix line endings.
@@ -50,7 +52,7 @@ fn parse(text: &str) -> Result<Value, String> {
         let cause = line.split(", set DuplicateKeyPolicy").next().unwrap_or(line);
         format!("{cause}. Write YAML such as `parameters: {{work_mem: 16MB, search_path: 'app, public'}}`")
     };
-    let Document { parameters, client_rules, client_maps, backup, notifications } =
+    let Document { parameters, client_rules, client_maps, backup, notifications, switchover, warming } =
         serde_saphyr::from_str(text).map_err(first_line)?;
     let sections = [
         ("parameters", json!(parameters)),
@@ -58,6 +60,8 @@ fn parse(text: &str) -> Result<Value, String> {
         ("client_maps", json!(client_maps)),
         ("backup", json!(backup)),
         ("notifications", json!(notifications)),
+        ("switchover", json!(switchover)),
+        ("warming", json!(warming)),
     ];
     let (mut set, mut unset) = (Values::new(), Vec::new());
     for (name, value) in sections.into_iter().filter(|(_, value)| !value.is_null()) {

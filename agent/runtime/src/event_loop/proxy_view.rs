@@ -1,9 +1,12 @@
 //! Publishes the router's route to proxies, with the other state that they need to move sessions.
 
+use std::sync::PoisonError;
+
 use regent_core::member::{Input, Op, Output};
 use regent_core::message::{Notice, NoticeKind, Order};
 use regent_core::{Clocks, ClusterState};
 use regent_proxyapi::Primary;
+use regent_proxyapi::maintenance::{Replica, Step};
 use regent_router::Route;
 
 use super::Runtime;
@@ -18,6 +21,9 @@ pub(super) struct ProxyView {
     /// machine both ends the preparation and starts the demotion.
     demoting: bool,
     state_changed: bool,
+    /// When this replica last received the primary's log.
+    streamed_at: Option<Clocks>,
+    published_lag_s: Option<u64>,
 }
 
 impl ProxyView {
@@ -49,11 +55,27 @@ impl ProxyView {
 }
 
 impl Runtime {
+    /// `None` unless clients may read from this replica. One that has stopped receiving falls behind by the second.
+    fn readable_lag_s(&mut self, now: Clocks) -> Option<u64> {
+        if self.member.facts().is_some_and(|facts| facts.streams()) {
+            self.proxy_view.streamed_at = Some(now);
+        }
+        let streamed_at = self.proxy_view.streamed_at.filter(|_| self.is_readable(now, self.shared.me))?;
+        let lag_ms = self.shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).0.lag_ms;
+        let lag_s = lag_ms.map(|ms| ms / 1000).or(self.proxy_view.published_lag_s)?;
+        Some(lag_s.max(now.at_least_since(streamed_at).as_secs()))
+    }
+
     pub(super) fn publish_view(&mut self, now: Clocks, route: &Route, route_changed: bool) {
+        let lag_s = self.readable_lag_s(now);
+        let lag_changed = std::mem::replace(&mut self.proxy_view.published_lag_s, lag_s) != lag_s;
         let (shared, state) = (&self.shared, self.member.state());
-        let resumed = shared.proxies.is_draining() && !self.proxy_view.demoting && self.member.may_write(now);
+        let resumed = shared.proxies.is_draining()
+            && !self.proxy_view.demoting
+            && !shared.proxies.awaits_demotion()
+            && self.member.may_write(now);
         let (state_changed, trust_changed) = (std::mem::take(&mut self.proxy_view.state_changed), shared.db_tls.take_changed());
-        if !(route_changed || resumed || state_changed || trust_changed) {
+        if !(route_changed || resumed || state_changed || trust_changed || lag_changed) {
             return;
         }
         let primary = route.primary.clone().filter(|(member, _)| !member.is_source());
@@ -66,7 +88,10 @@ impl Runtime {
         shared.proxies.publish(|view| {
             if resumed || view.epoch != route.token.epoch {
                 view.drain = None;
+                view.step.take_if(|(_, step)| !matches!(step, Step::Evacuate { .. }));
             }
+            let replica = lag_s.zip(shared.server_trust(shared.me));
+            view.replica = replica.map(|(lag_s, trust)| Replica::new(self.config.database_address(), trust, lag_s));
             view.agents = state.members.values().map(|info| info.api_address.clone()).filter(|api| !api.is_empty()).collect();
             view.generation = route.token.generation;
             view.epoch = route.token.epoch;

@@ -169,7 +169,7 @@ impl Runtime {
     }
 
     /// Whether clients may read from a replica, as far as this agent knows. Reads continue while a failover pauses its replication.
-    fn is_readable(&self, now: Clocks, id: MemberId) -> bool {
+    pub(super) fn is_readable(&self, now: Clocks, id: MemberId) -> bool {
         let can_read = |role| matches!(role, Role::Replica | Role::Frozen);
         if id == self.shared.me {
             let was_routed =

@@ -117,7 +117,7 @@ async fn run_agent(
     let router = start_router(&config, &registry, traffic, Arc::clone(&dns))?;
     let (sender, events) = mpsc::channel(QUEUE_LEN);
     let operations = Operations::new(&config, process.clone(), engine.clone());
-    let shared = Arc::new(new_shared(&config, &membership, in_pod.as_ref(), sender, &api_metrics, operations));
+    let shared = Arc::new(new_shared(&config, &membership, in_pod.as_ref(), sender, &api_metrics, operations, traffic));
     let consensus = start_consensus(&config, &membership, &shared, engine.clone(), dns).await?;
     let raft = api_metrics.raft.clone();
     consensus.on_write(move |elapsed| raft.fsync(elapsed));
@@ -140,6 +140,7 @@ async fn run_agent(
     let (state_tx, state_rx) = watch::channel(Arc::clone(&consensus.state().borrow().state));
     if let Some(engine) = &engine {
         crate::server::verify::start(&shared, engine.as_ref(), state_rx.clone());
+        crate::warming::start(&shared, engine);
         passwords::start(&shared, engine, state_rx.clone());
         crate::security::user_accounts::start(&shared, engine, &config);
         crate::data::snapshot_barrier::init(&shared, engine);
@@ -262,6 +263,7 @@ fn new_shared(
     events: mpsc::Sender<Event>,
     metrics: &Arc<ApiMetrics>,
     operations: Operations,
+    traffic: &Handle,
 ) -> Shared {
     let external = config.move_in.as_ref().filter(|source| source.is_primary());
     Shared {
@@ -321,6 +323,8 @@ fn new_shared(
         cdc: crate::data::cdc::CdcStatus::default(),
         external: external.and_then(|source| regent_node::external::ExternalPrimary::new(source, &config.directory)),
         proxies: Proxies::new(membership.id, config.engine),
+        preparation: Default::default(),
+        warming: crate::warming::Warming::new(traffic.clone()),
         operations,
         demotion_prepare_time: watch::Sender::default(),
         migration: crate::standby::logical::MigrationHandle::default(),

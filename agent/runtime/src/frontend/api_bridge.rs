@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use regent_api::{ActError, Action, Backend, ServerFacts};
 use regent_core::Settings;
 use regent_core::backup::{BackupStatus, RestoreStatus};
+use regent_core::switchover::Options;
 use regent_core::view::{ClusterView, MemberView, SiteView};
 use serde_json::Value;
 use tokio::runtime::Handle;
@@ -84,6 +85,12 @@ impl<B: Backend + 'static> Backend for ApiBridge<B> {
 
     async fn run_action(&self, action: Action) -> Result<Value, ActError> {
         self.run(|backend| async move { backend.run_action(action).await }).await.unwrap_or_else(|| Err(shutting_down()))
+    }
+
+    async fn run_switchover(&self, action: Action, options: Options) -> Result<Value, ActError> {
+        self.run(|backend| async move { backend.run_switchover(action, options).await })
+            .await
+            .unwrap_or_else(|| Err(shutting_down()))
     }
 
     fn set_log_level(&self, filter: &str) -> Result<(), String> {

@@ -17,6 +17,7 @@ use regent_consensus::ProposeError;
 use regent_core::backup::{BackupStatus, RestoreStatus};
 use regent_core::settings::Acknowledge;
 use regent_core::state::{Applied, Command};
+use regent_core::switchover::Options;
 use regent_core::view::{ClusterView, MemberView, SiteView};
 use regent_core::{MemberId, Settings};
 use regent_engine::traits::DatabaseEngine;
@@ -192,6 +193,18 @@ impl Backend for AgentBackend {
         }
     }
 
+    async fn run_switchover(&self, action: Action, options: Options) -> Result<Value, ActError> {
+        match action {
+            Action::Switchover { to, force, take_over: false, dry_run } => {
+                tracing::info!(?action, ?options, "API action requested");
+                self.check_not_stopped(&action)?;
+                self.switchover(to, force, false, dry_run, options).await
+            }
+            _ if options.keep_sessions => Err(ActError::Invalid("a cutover cannot keep sessions".to_owned())),
+            cutover => self.run_action(cutover).await,
+        }
+    }
+
     fn settings(&self) -> Settings {
         self.shared.consensus().state().borrow().state.settings.clone()
     }
@@ -262,7 +275,9 @@ impl Backend for AgentBackend {
             Action::Failover { take_over: true, allow_data_loss, dry_run, .. } if self.shared.migration.is_configured() => {
                 logical::cut_over(&self.shared, allow_data_loss, dry_run).await
             }
-            Action::Switchover { to, force, take_over: cutover, dry_run } => self.switchover(to, force, cutover, dry_run).await,
+            Action::Switchover { to, force, take_over: cutover, dry_run } => {
+                self.switchover(to, force, cutover, dry_run, Options::default()).await
+            }
             Action::Failover { to, allow_data_loss, take_over: cutover, dry_run } => {
                 self.failover(to, allow_data_loss, cutover, dry_run).await
             }

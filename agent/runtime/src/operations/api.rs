@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use regent_access::{HOST_PROOF, NamedToken, is_host_proof};
-use regent_api::ActError;
+use regent_api::{ActError, ProxySessions};
 use regent_core::configuration::{Change, Configuration, MASK, Values, secret_id, section};
 use regent_core::{Reason, declared};
 use regent_engine::traits::Administration;
@@ -63,6 +63,10 @@ fn describe_configuration(configuration: &Configuration) -> Value {
         json!({ "version": revision.version, "at_ms": revision.at_ms, "actor": revision.actor, "changes": changes })
     });
     json!({ "version": configuration.version, "values": values, "history": history.collect::<Value>() })
+}
+
+fn describe_tally(ProxySessions { name, answered, sessions, unmovable, listed }: &ProxySessions) -> Value {
+    json!({ "name": name, "answered": answered, "sessions": sessions, "closed": unmovable, "listed": listed })
 }
 
 /// The error leaves out what the parser found, because that may be a secret.
@@ -130,6 +134,8 @@ impl regent_api::Operations for OperationsApi {
         match path {
             "/configuration" => Ok(self.with_configuration(describe_configuration)),
             "/restart" => Ok(restart::describe(&shared.state().operations.restart)),
+            "/warming" => self.on_agent_runtime(false, Box::pin(async move { Ok(crate::warming::report(&shared).await) })).await,
+            "/proxies" => Ok(json!({ "proxies": shared.proxies.tally().await.iter().map(describe_tally).collect::<Value>() })),
             "/unlogged-tables" => {
                 let _permit = self.permits[0].acquire().await;
                 let tables = self.administration()?.unlogged_tables(SQL_TIMEOUT).await;

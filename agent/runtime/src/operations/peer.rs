@@ -11,14 +11,15 @@ use regent_consensus::CallError;
 use regent_core::MemberId;
 use regent_core::configuration::Values;
 use regent_core::state::{Command, OperationsUpdate};
+use regent_core::switchover::Policy;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::secrets::Secrets;
 use super::{restart, secrets, status, validate};
-use crate::notify;
 use crate::shared::Shared;
+use crate::{notify, switchover, warming};
 
 /// Short, because every change waits this long for a host that is powered off.
 const PRESENCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,6 +41,16 @@ pub(crate) enum Request {
     Notify { target: String, message: notify::Message },
     /// Send a page of the journal to a new member.
     Journal { after: u64 },
+    /// Send a replica what the primary has cached.
+    HotSet(warming::source::Query),
+    /// Warm the cache now, for a switchover.
+    Warm,
+    /// Report how warm the cache is.
+    WarmingStatus,
+    /// Have the proxies park their idle sessions.
+    PrepareProxies { to: Option<MemberId>, policy: Policy },
+    /// Have the proxies hold their sessions until the demotion.
+    DrainProxies(Policy),
 }
 
 /// Boxed, because some requests make further calls.
@@ -54,6 +65,11 @@ fn answer(shared: &Arc<Shared>, from: MemberId, request: Request) -> BoxFuture<'
             Request::Journal { after } => {
                 json!(shared.operations.journal.get().context("the agent is starting")?.read_for_peer(after).await?)
             }
+            Request::HotSet(query) => warming::source::answer(shared, from, query).await?,
+            Request::Warm => json!(warming::demand(shared).await),
+            Request::WarmingStatus => json!(warming::own_status(shared)),
+            Request::PrepareProxies { to, policy } => json!(switchover::primary::prepare(shared, to, policy).await),
+            Request::DrainProxies(policy) => json!(switchover::primary::drain(shared, policy).await),
             Request::Notify { target, message } => json!(notify::relay(shared, &target, &message).await?),
         })
     })

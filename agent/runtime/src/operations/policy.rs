@@ -1,7 +1,8 @@
 //! Decides which keys the cluster configuration accepts, and which of them an API token alone may not change.
 
 use regent_access::NamedToken;
-use regent_core::configuration::{SECTIONS, section};
+use regent_core::configuration::{ALL_SECTIONS, section};
+use regent_core::switchover::Policy;
 use regent_core::{EngineKind, server_settings};
 
 const BACKUP_TEXTS: [&str; 8] = ["store", "options", "key", "at", "drill_at", "scrub_at", "dump_at", "method"];
@@ -66,8 +67,9 @@ pub(super) fn check(engine: EngineKind, key: &str, value: &str) -> Result<(), St
             matches!(rest.split_once('.'), Some((_, "format" | "url" | "secret" | "ca"))),
             "unknown key: write notifications.NAME.format, .url, .secret or .ca",
         ),
+        ("switchover" | "warming", _) => Policy::default().with(key, value).map(drop),
         ("tokens", name) => require(token(name, value).is_some(), "use `regentctl token create --cluster`"),
-        _ => require(false, &format!("unknown key: the sections are {}", SECTIONS.join(", "))),
+        _ => require(false, &format!("unknown key: the sections are {}", ALL_SECTIONS.join(", "))),
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use decide::{Decision, Progress};
 use regent_api::ActError;
+use regent_core::Reason;
 use regent_core::state::{Command, OperationsUpdate, RollingRestart};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -18,8 +19,11 @@ use super::{peer, status};
 use crate::frontend::backend::propose;
 use crate::server::preflight::Preflight;
 use crate::shared::Shared;
+use crate::switchover;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Each attempt may hold the sessions for a whole drain.
+const ABORTED_RETRY_DELAY: Duration = Duration::from_secs(10);
 const ACTOR: &str = "rolling restart";
 
 pub(super) fn describe(restart: &RollingRestart) -> Value {
@@ -34,6 +38,9 @@ pub(super) async fn coordinate(shared: Arc<Shared>) {
         } else if let Err(error) = step(&shared, &mut progress, started.elapsed()).await {
             tracing::debug!(%error, "The rolling restart waits");
             progress.obstacle = shared.with_names(&error.to_string());
+            if Reason::SessionsWouldClose.is_in(&progress.obstacle) {
+                sleep(ABORTED_RETRY_DELAY).await;
+            }
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -53,6 +60,17 @@ async fn step(shared: &Arc<Shared>, progress: &mut Progress, now: Duration) -> R
             if let Some(obstacle) = preflight.refusal_reason(shared.me, None).await?.or(preflight.stall_reason(None).await) {
                 return Err(ActError::NotReady(obstacle));
             }
+            let policy = shared.switchover_policy();
+            match switchover::poll_for(shared, None, policy, POLL_INTERVAL).await {
+                // The preparation has its own deadlines, so it is no obstacle.
+                Err(ActError::NotReady(stage)) => {
+                    progress.obstacle.clear();
+                    let Some(noted) = progress.note(&state.operations.restart, &stage, now) else { return Ok(()) };
+                    return record(noted).await;
+                }
+                prepared => prepared?,
+            }
+            switchover::drain_early(shared, policy).await?;
             // Recording comes first, so that no later leader requests a second switchover.
             record(next).await?;
             let reason = "requested by a rolling restart".to_owned();

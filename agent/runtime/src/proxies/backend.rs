@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_api::{ActError, ProxyBackend, ProxySessions};
+use regent_core::switchover::Options;
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{Authority, DatabaseCa};
 use regent_node::state::database_ca;
+use regent_proxyapi::maintenance::FullView;
 use regent_proxyapi::programs::StoredPrograms;
 use regent_proxyapi::{
     Certificate, CertificateRequest, Login, Report, STORED_PROGRAMS_TIMEOUT, UserVariables, Verifier, View, Watch,
@@ -46,7 +48,11 @@ impl AgentProxyBackend {
 #[async_trait]
 impl ProxyBackend for AgentProxyBackend {
     async fn watch(&self, watch: Watch) -> Result<View, ActError> {
-        self.shared.proxies.watch(watch).await
+        Ok(self.shared.proxies.watch(watch, false).await?.view)
+    }
+
+    async fn watch_full(&self, watch: Watch) -> Result<FullView, ActError> {
+        self.shared.proxies.watch(watch, true).await
     }
 
     fn record_report(&self, report: Report) {
@@ -85,7 +91,12 @@ impl ProxyBackend for AgentProxyBackend {
     }
 
     async fn survey_sessions(&self) -> Vec<ProxySessions> {
-        self.shared.proxies.survey_sessions().await
+        self.survey_for(Options::default()).await
+    }
+
+    async fn survey_for(&self, options: Options) -> Vec<ProxySessions> {
+        let policy = self.shared.switchover_policy();
+        self.shared.proxies.survey_sessions(policy.for_request(options, false).unwrap_or(policy).drain_timeout).await
     }
 }
 

@@ -14,6 +14,7 @@ use regent_core::state::Phase;
 use regent_core::{MemberId, Position};
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{EngineError, Status};
+use regent_proxyapi::DRAIN_BUDGET;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{errant, reachability};
 use crate::event_loop::Event;
 use crate::shared::Shared;
+use crate::switchover;
 
 const POLL: Duration = Duration::from_millis(25);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -101,17 +103,23 @@ impl Preflight {
         }
     }
 
-    /// Requests the primary's shutdown within `budget`, but first waits up to half of that time until a switchover would not
-    /// stall writes.
+    /// Requests the primary's shutdown within `budget`, but first spends up to half of that time to prepare a switchover that
+    /// does not stall writes.
     pub(crate) async fn leave_when_ready(self, budget: Duration) {
         let started = Instant::now();
+        let mut policy = self.shared.switchover_policy();
+        // A shutdown cannot be aborted.
+        (policy.keep_sessions, policy.drain_timeout) = (false, policy.drain_timeout.min(DRAIN_BUDGET.max(budget / 4)));
         let ready = async {
+            let _never_refused = switchover::prepare_within(&self.shared, None, policy, budget / 6).await;
             while self.stall_reason(None).await.is_some() {
                 sleep(RETRY_DELAY).await;
             }
         };
         if timeout(budget / 2, ready).await.is_err() {
             tracing::warn!("A switchover may stall writes, but this member has to stop");
+        } else if self.shared.state().databases().count() > 1 {
+            let _drains_later = timeout(budget / 3, switchover::drain_early(&self.shared, policy)).await;
         }
         let budget = budget.saturating_sub(started.elapsed());
         self.shared.send(Event::Member(Box::new(Input::Leave { patience: budget }))).await;

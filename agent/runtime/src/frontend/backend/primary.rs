@@ -5,15 +5,22 @@ use std::time::Duration;
 use regent_api::{ActError, Backend as _};
 use regent_core::logical::NOT_A_STANDBY;
 use regent_core::state::Command;
+use regent_core::switchover::{Options, Policy};
 use regent_core::{Epoch, MemberId, Reason, standby};
 use regent_node::clock;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::AgentBackend;
+use crate::switchover;
 
 /// How long a switchover target may appear ineligible before it is refused.
 const TARGET_GRACE: Duration = Duration::from_secs(2);
+/// Each repeated request is an entry in the audit log.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+/// A caller that does not ask for progress expects the switchover to begin within 10 s.
+const BRIEF_STAGE_TIMEOUT: Duration = Duration::from_secs(2);
+const CHECK_VALIDITY: Duration = Duration::from_millis(500);
 const STARTED_MESSAGE: &str = "started: GET /history shows the result";
 /// The refusal of a switchover or failover while a source server or another site accepts the writes.
 const STANDBY_REFUSAL: &str = "this cluster replicates from a source server or another site, and this request would block writes \
@@ -63,7 +70,9 @@ impl AgentBackend {
         force: bool,
         cutover: bool,
         dry_run: bool,
+        options: Options,
     ) -> Result<Value, ActError> {
+        let policy = self.shared.switchover_policy().for_request(options, force).map_err(ActError::Invalid)?;
         self.checked_epoch(cutover)?;
         self.check_with_retry(to, !force).await?;
         if !force && let Some(behind) = self.told_cluster().await.version_conflict(to) {
@@ -83,10 +92,26 @@ impl AgentBackend {
             }
             return Ok(json!({ "dry_run": true, "message": format!("would hand over to {target}"), "epoch": epoch }));
         }
+        if !cutover {
+            Box::pin(self.prepare(to, force, policy, options.progress)).await?;
+        }
         let reason = "requested through the API".to_owned();
         let mut reply = self.propose(Command::RequestSwitchover { epoch, to, allow_data_loss: false, reason }).await?;
         reply["message"] = json!(STARTED_MESSAGE);
         Ok(reply)
+    }
+
+    async fn prepare(&self, to: Option<MemberId>, force: bool, policy: Policy, reports_progress: bool) -> Result<(), ActError> {
+        let started = Instant::now();
+        if reports_progress {
+            switchover::poll_for(&self.shared, to, policy, PROGRESS_INTERVAL).await?;
+        } else {
+            switchover::prepare_within(&self.shared, to, policy, BRIEF_STAGE_TIMEOUT).await?;
+        }
+        if started.elapsed() > CHECK_VALIDITY {
+            self.check_with_retry(to, !force).await?;
+        }
+        switchover::drain_early(&self.shared, policy).await
     }
 
     /// Stops writes in this cluster for a cutover to the standby cluster whose ID is `successor`. A repeated request starts a new
@@ -140,7 +165,7 @@ impl AgentBackend {
         if !allow_data_loss {
             // The cluster fails over by itself when that loses no data. So a request that allows no data loss runs as a
             // switchover.
-            return self.switchover(to, false, cutover, dry_run).await;
+            return self.switchover(to, false, cutover, dry_run, Options::default()).await;
         }
         self.await_leader().await?;
         let (epoch, snapshot) = (self.checked_epoch(cutover)?, self.cached_status());

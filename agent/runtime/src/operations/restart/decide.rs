@@ -39,6 +39,7 @@ pub(super) enum Decision {
 pub(super) struct Progress {
     version: u64,
     since: Duration,
+    noted_after: Duration,
     /// The primary's position when all members were back. Each replica must reach it before the next member restarts.
     target: Option<Position>,
     /// Why the last decision could not be carried out.
@@ -100,6 +101,14 @@ impl Progress {
             }
             None => next_step(state, statuses),
         }
+    }
+
+    /// Adds the progress of the switchover's preparation to the log, at doubling intervals. The step's deadline stays.
+    pub(super) fn note(&mut self, restart: &RollingRestart, stage: &str, now: Duration) -> Option<RollingRestart> {
+        let waited = now - self.since;
+        let noted = (waited > 2 * self.noted_after).then(|| with_line(restart, stage.to_owned()))?;
+        (self.version, self.noted_after) = (noted.version, waited);
+        Some(noted)
     }
 
     fn first_unready(&mut self, state: &ClusterState, statuses: &Statuses) -> Option<MemberId> {

@@ -18,6 +18,8 @@ use crate::operations::{blocking, validate};
 use crate::shared::Shared;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The Raft leader gives up on a member that has not begun its restart after 20 s.
+const EVACUATION_TIMEOUT: Duration = Duration::from_secs(15);
 
 async fn needs_new_agent(shared: &Shared) -> bool {
     let mut status = Status::default();
@@ -59,6 +61,11 @@ pub(in crate::operations) async fn watch(shared: Arc<Shared>) {
         let found = states.wait_for(|applied| own_step(&applied.state).is_some()).await.map(|applied| Arc::clone(&applied.state));
         let Ok(state) = found else { return };
         let Some(step) = own_step(&state) else { continue };
+        // A new agent process comes through a shutdown, which evacuates the server by itself.
+        let _evacuated = match step.in_place.is_some() || needs_new_agent(&shared).await {
+            true => None,
+            false => Some(shared.proxies.evacuate(shared.switchover_policy().drain_timeout, EVACUATION_TIMEOUT).await),
+        };
         restart(&shared, &step).await;
         let version = state.operations.restart.version;
         let _stopped = states.wait_for(|applied| applied.state.operations.restart.version != version).await.is_err();

@@ -26,10 +26,15 @@ impl Executor {
     /// Prepares the server for demotion, and drains the proxies. This never delays fencing, which kills the server and thereby
     /// cancels the preparation.
     pub(super) async fn prepare_stop(&self) -> Result<OpOutcome, EngineError> {
+        if self.shared.proxies.take_early_drain() {
+            self.shared.demotion_prepare_time.send_replace(Duration::ZERO);
+            return Ok(OpOutcome::Done);
+        }
         let started = Instant::now();
         // The demotion follows even if this fails.
         let prepared = self.engine.prepare_stop(DEMOTE_TIMEOUT).await;
-        let has_proxies = self.shared.proxies.drain(drain_budget(started.elapsed())).await;
+        let has_proxies = !self.shared.proxies.drain(drain_budget(started.elapsed())).await.is_empty();
+        self.shared.preparation.cancel();
         self.shared.demotion_prepare_time.send_replace(if has_proxies { started.elapsed() } else { Duration::ZERO });
         prepared.map(|()| OpOutcome::Done)
     }

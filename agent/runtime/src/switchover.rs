@@ -1,0 +1,100 @@
+//! Prepares a planned switchover while the primary keeps serving. Any agent can lead this.
+//!
+//! ```text
+//!   warm the targets ──► survey and park the proxies' sessions ──► early drain ──► RequestSwitchover
+//! ```
+//!
+//! Each stage continues only while its requester keeps asking, so an abandoned request changes nothing.
+
+pub(crate) mod primary;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use regent_api::ActError;
+use regent_core::preflight::promotion_targets;
+use regent_core::switchover::Policy;
+use regent_core::{MemberId, Reason};
+use regent_proxyapi::DRAIN_BUDGET;
+use tokio::time::Instant;
+
+use crate::operations::peer::{self, Request};
+use crate::shared::Shared;
+use crate::warming::Progress;
+
+/// How long a member waits for a stage to complete before it reports progress.
+pub(crate) const POLL_WAIT: Duration = Duration::from_secs(1);
+/// The controller repeats its request every 5 s.
+pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(15);
+
+/// Advances the preparation for about `time`. Fails with [`Reason::Preparing`] if it is not complete by then.
+pub(crate) async fn poll_for(shared: &Arc<Shared>, to: Option<MemberId>, policy: Policy, time: Duration) -> Result<(), ActError> {
+    let deadline = Instant::now() + time;
+    repeat_until(deadline, || poll_warming(shared, to, policy)).await?;
+    repeat_until(deadline, || poll_proxies(shared, to, policy)).await
+}
+
+async fn repeat_until<F: Future<Output = Result<(), ActError>>>(deadline: Instant, poll: impl Fn() -> F) -> Result<(), ActError> {
+    loop {
+        match poll().await {
+            Err(ActError::NotReady(_)) if Instant::now() < deadline => {}
+            result => return result,
+        }
+    }
+}
+
+/// For a requester that cannot wait long: gives each stage about `limit`.
+pub(crate) async fn prepare_within(
+    shared: &Arc<Shared>,
+    to: Option<MemberId>,
+    policy: Policy,
+    limit: Duration,
+) -> Result<(), ActError> {
+    let _still_cold = repeat_until(Instant::now() + limit, || poll_warming(shared, to, policy)).await;
+    match repeat_until(Instant::now() + limit, || poll_proxies(shared, to, policy)).await {
+        Err(ActError::NotReady(_)) => Ok(()),
+        result => result,
+    }
+}
+
+/// Holds the proxies' sessions now, unless the default drain will do. That one is part of the demotion, which the Raft leader
+/// limits to 5 s. The caller must request the switchover at once.
+pub(crate) async fn drain_early(shared: &Arc<Shared>, policy: Policy) -> Result<(), ActError> {
+    if !policy.keep_sessions && policy.drain_timeout == DRAIN_BUDGET {
+        return Ok(());
+    }
+    let limit = primary::CHECKPOINT_TIMEOUT + policy.drain_timeout + 2 * POLL_WAIT;
+    ask_primary(shared, Request::DrainProxies(policy), policy, limit).await
+}
+
+/// A target that fails or does not answer is no reason to wait.
+async fn poll_warming(shared: &Arc<Shared>, to: Option<MemberId>, policy: Policy) -> Result<(), ActError> {
+    let is_wanted = policy.warming_enabled && !policy.warm_timeout.is_zero();
+    let targets: Vec<_> = promotion_targets(&shared.state(), to).filter(|_| is_wanted).collect();
+    let describe = |id| async move {
+        let progress: Option<Progress> = peer::call(shared, id, Request::Warm, 2 * POLL_WAIT).await.ok()?;
+        let (Progress { waited, percent, read_bytes }, name) = (progress?, shared.name_of(id));
+        let (left, megabytes) = (policy.warm_timeout.checked_sub(waited)?.as_secs(), read_bytes / 1_000_000);
+        Some(format!("warming the cache of {name}: {percent} %, {megabytes} MB read, at most {left} s left"))
+    };
+    let pending: Vec<_> = join_all(targets.into_iter().map(describe)).await.into_iter().flatten().collect();
+    if pending.is_empty() { Ok(()) } else { Err(ActError::NotReady(Reason::Preparing.tag(pending.join("; ")))) }
+}
+
+async fn poll_proxies(shared: &Arc<Shared>, to: Option<MemberId>, policy: Policy) -> Result<(), ActError> {
+    ask_primary(shared, Request::PrepareProxies { to, policy }, policy, 3 * POLL_WAIT).await
+}
+
+async fn ask_primary(shared: &Arc<Shared>, request: Request, policy: Policy, limit: Duration) -> Result<(), ActError> {
+    let Some(primary) = shared.state().primary.as_ref().map(|primary| primary.member) else { return Ok(()) };
+    let refused =
+        |reason: String| Err(ActError::Conflict(Reason::SessionsWouldClose.tag(format!("the switchover was aborted: {reason}"))));
+    match peer::call(shared, primary, request, limit).await {
+        Ok(primary::Stage::Running(progress)) => Err(ActError::NotReady(Reason::Preparing.tag(progress))),
+        Ok(primary::Stage::Refused(reason)) => refused(reason),
+        Err(error) if policy.keep_sessions => refused(format!("the primary cannot check the proxies' sessions: {error}")),
+        // An older agent drains the proxies during its demotion.
+        Ok(primary::Stage::Done) | Err(_) => Ok(()),
+    }
+}

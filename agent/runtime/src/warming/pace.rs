@@ -1,0 +1,47 @@
+//! Decides how much time and I/O warming may use.
+
+use std::time::Duration;
+
+use regent_engine::warming::CacheUsage;
+
+pub(super) const INTERVAL_MIN: Duration = Duration::from_secs(10);
+const INTERVAL_MAX: Duration = Duration::from_secs(1800);
+/// A replica reads an unchanged list again after this time, because its own readers may have evicted some of it.
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+/// The primary spends 1/200 of one thread's time on its list, and as much on each replica.
+const PRIMARY_REST: u32 = 200;
+/// A replica spends 1/20 of one thread's time on data that it has already.
+const REPLICA_REST: u32 = 20;
+/// Any disk delivers less than this within moments.
+const LOADED_BYTES_MIN: u64 = 32 << 20;
+
+pub(super) fn is_worth_copying(usage: CacheUsage) -> bool {
+    usage.loaded_bytes >= LOADED_BYTES_MIN
+}
+
+/// Whether 1 % of the cache has changed.
+pub(super) fn has_changed(before: CacheUsage, now: CacheUsage) -> bool {
+    now.loaded_bytes.abs_diff(before.loaded_bytes) >= now.size_bytes / 100
+}
+
+/// The pause after work that took these times on the primary and on the replica.
+pub(super) fn rest(primary: Duration, replica: Duration) -> Duration {
+    (primary * PRIMARY_REST).max(replica * REPLICA_REST).clamp(INTERVAL_MIN, INTERVAL_MAX)
+}
+
+/// The pause after reading `bytes` from the disk. Unless a switchover waits, the disk is left to replication half of the time.
+pub(super) fn after_load(bytes: u64, took: Duration, bytes_per_second: u64, is_demanded: bool) -> Duration {
+    let limited = Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64).saturating_sub(took);
+    if is_demanded { limited } else { limited.max(took) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_switchover_may_saturate_a_slow_disk_but_never_exceeds_the_limit() {
+        let pause_ms = |took_ms, is_demanded| after_load(1000, Duration::from_millis(took_ms), 1000, is_demanded).as_millis();
+        assert_eq!([pause_ms(100, true), pause_ms(100, false), pause_ms(3000, true), pause_ms(3000, false)], [900, 900, 0, 3000]);
+    }
+}

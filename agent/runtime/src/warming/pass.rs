@@ -1,0 +1,140 @@
+//! A replica's side: reads the primary's hot set within the I/O limit.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use regent_core::{EngineKind, MemberId};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::warming::{CacheWarmer, Load, Part};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::source::{self, Query, Summary};
+use super::{CHECK_INTERVAL, pace};
+use crate::operations::peer::{self, Request};
+use crate::shared::Shared;
+
+/// InnoDB soon evicts a page again unless it is used a second time, at least `innodb_old_blocks_time` (1 s) later.
+const SECOND_READ_DELAY: Duration = Duration::from_millis(1100);
+/// Replication comes first, so a pass pauses at this lag.
+const LAG_MAX_MS: u64 = 2000;
+
+struct Pass<'a> {
+    shared: &'a Arc<Shared>,
+    primary: MemberId,
+    warmer: Box<dyn CacheWarmer>,
+    /// The size of InnoDB's buffer pool. `None` for PostgreSQL, which loads into the page cache.
+    pool_bytes: Option<u64>,
+    second_reads: VecDeque<(Instant, Load)>,
+    primary_time: Duration,
+    /// The time of loads that found everything cached.
+    checking_time: Duration,
+}
+
+pub(super) async fn repeat(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, primary: MemberId) {
+    let (warming, mut last_list, mut rest) = (&shared.warming, None, CHECK_INTERVAL);
+    loop {
+        let due = Instant::now() + rest;
+        while !warming.is_demanded() && timeout_at(due, warming.wake.notified()).await.is_ok() {}
+        let started = Instant::now();
+        let result = Box::pin(run_if_needed(shared, engine, primary, &mut last_list)).await.map_err(|error| format!("{error:#}"));
+        rest = result.as_ref().map_or_else(|_| pace::rest(Duration::ZERO, started.elapsed()), |rest| *rest);
+        warming.state.send_modify(|state| {
+            if let Some(error) = result.as_ref().err().filter(|error| state.status.error.as_ref() != Some(error)) {
+                tracing::info!(error, "Cannot warm the cache");
+            }
+            (state.attempted_at, state.status.percent, state.status.error) = (Some(started), None, result.err());
+        });
+    }
+}
+
+/// Returns the pause before the next pass. `last_list` is the ID of the last list that was read, and when.
+async fn run_if_needed(
+    shared: &Arc<Shared>,
+    engine: &dyn DatabaseEngine,
+    primary: MemberId,
+    last_list: &mut Option<(u64, Instant)>,
+) -> anyhow::Result<Duration> {
+    let is_demanded = shared.warming.is_demanded();
+    let list: Summary = ask(shared, primary, Query::Begin { is_demanded }).await?;
+    if !is_demanded && last_list.is_some_and(|(id, at)| id == list.id && at.elapsed() < pace::REFRESH_INTERVAL) {
+        return Ok(pace::INTERVAL_MIN);
+    }
+    shared.warming.update(|status| (status.read_bytes, status.skipped_indexes, status.error) = (0, list.skipped, None));
+    let warmer = engine.cache_warmer().context("this member has no cache")?;
+    let has_pool = engine.kind() != EngineKind::Postgres && list.parts > 0;
+    let pool_bytes = if has_pool { Some(warmer.usage().await?.size_bytes) } else { None };
+    let (second_reads, primary_time, checking_time) = Default::default();
+    let mut pass = Pass { shared, primary, warmer, pool_bytes, second_reads, primary_time, checking_time };
+    pass.run(list.parts).await?;
+    *last_list = Some((list.id, Instant::now()));
+    shared.warming.update(|status| status.completed_at_ms = Some(regent_node::clock::wall_ms()));
+    Ok(pace::rest(pass.primary_time, pass.checking_time))
+}
+
+async fn ask<T: DeserializeOwned>(shared: &Arc<Shared>, primary: MemberId, query: Query) -> anyhow::Result<T> {
+    // The connections between agents belong to the agent's own runtime.
+    let (runtime, shared) = (&shared.warming.agent_runtime, Arc::clone(shared));
+    let call = runtime.spawn(async move { peer::call(&shared, primary, Request::HotSet(query), source::TIMEOUT).await });
+    Ok(serde_json::from_value(call.await?.map_err(anyhow::Error::msg).context("the primary")?)?)
+}
+
+impl Pass<'_> {
+    async fn run(&mut self, parts: usize) -> anyhow::Result<()> {
+        let mut bytes = 0;
+        for number in 0..parts {
+            let (part, took): (Option<Part>, Duration) = ask(self.shared, self.primary, Query::Part(number)).await?;
+            self.primary_time += took;
+            // A smaller pool than the primary's would only evict what it has just read.
+            let Some(part) = part.filter(|_| self.pool_bytes.is_none_or(|pool| bytes < pool)) else { continue };
+            let loads = self.warmer.plan(self.shared.host(), part).await;
+            let count = loads.len();
+            for (done, load) in loads.into_iter().enumerate() {
+                self.shared.warming.update(|status| status.percent = Some(100 * (number * count + done) / (parts * count)));
+                bytes += load.bytes;
+                self.load(load).await?;
+            }
+        }
+        self.read_again(0).await
+    }
+
+    async fn load(&mut self, load: Load) -> anyhow::Result<()> {
+        while self.is_lagging() {
+            sleep(CHECK_INTERVAL).await;
+        }
+        if self.read(&load).await? > 0 && self.pool_bytes.is_some() {
+            self.second_reads.push_back((Instant::now() + SECOND_READ_DELAY, load));
+        }
+        // Pages that were read once have 37 % of the pool.
+        self.read_again(self.pool_bytes.unwrap_or(0) / 8).await
+    }
+
+    /// Runs the second reads that are due, and waits for more until at most `pending_max` bytes are left.
+    async fn read_again(&mut self, pending_max: u64) -> anyhow::Result<()> {
+        let mut pending: u64 = self.second_reads.iter().map(|(_, load)| load.bytes).sum();
+        while self.second_reads.front().is_some_and(|(due, _)| *due <= Instant::now() || pending > pending_max)
+            && let Some((due, load)) = self.second_reads.pop_front()
+        {
+            sleep_until(due).await;
+            self.read(&load).await?;
+            pending -= load.bytes;
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self, load: &Load) -> anyhow::Result<u64> {
+        let (warming, started) = (&self.shared.warming, Instant::now());
+        let (bytes, took) = (self.warmer.load(load).await?, started.elapsed());
+        self.checking_time += if bytes == 0 { took } else { Duration::ZERO };
+        warming.update(|status| status.read_bytes += bytes);
+        sleep(pace::after_load(bytes, took, self.shared.switchover_policy().warming_bytes_per_second, warming.is_demanded()))
+            .await;
+        Ok(bytes)
+    }
+
+    fn is_lagging(&self) -> bool {
+        self.shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).0.lag_ms.is_some_and(|lag| lag > LAG_MAX_MS)
+    }
+}

@@ -1,0 +1,113 @@
+//! The primary's side: lists its cache, and hands the list to replicas in parts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use regent_core::MemberId;
+use regent_engine::warming::{CacheUsage, CacheWarmer, HotSet, Part};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::pace;
+use crate::shared::Shared;
+
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The targets of one switchover share a list.
+const DEMANDED_AGE_MAX: Duration = Duration::from_secs(2);
+const SKIPPED_LISTED_MAX: usize = 20;
+
+/// The lock also keeps the primary's cost to one query or read at a time.
+#[derive(Default)]
+pub(super) struct Source(Mutex<Lists>);
+
+#[derive(Default)]
+struct Lists {
+    newest: Option<Arc<List>>,
+    /// The list of each replica's running pass.
+    in_use: BTreeMap<MemberId, Arc<List>>,
+}
+
+struct List {
+    id: u64,
+    hot_set: Box<dyn HotSet>,
+    usage: CacheUsage,
+    made_at: Instant,
+    took: Duration,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Query {
+    /// Begins a pass. The reply is a [`Summary`].
+    Begin { is_demanded: bool },
+    /// The reply is the optional part, and the time that it cost.
+    Part(usize),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Summary {
+    pub(super) id: u64,
+    pub(super) parts: usize,
+    pub(super) skipped: Vec<String>,
+}
+
+impl Source {
+    /// Frees the lists of a former primary.
+    pub(super) fn forget(&self) {
+        if let Ok(mut lists) = self.0.try_lock() {
+            *lists = Lists::default();
+        }
+    }
+}
+
+pub(crate) async fn answer(shared: &Arc<Shared>, from: MemberId, query: Query) -> anyhow::Result<Value> {
+    ensure!(shared.state().databases().any(|(id, _)| id == from), "only a database member may read the hot set");
+    ensure!(shared.serving.load(Relaxed), "this member is not the primary");
+    let (runtime, shared) = (&shared.warming.runtime, Arc::clone(shared));
+    let work = async move {
+        let mut lists = shared.warming.source.0.lock().await;
+        Ok(match query {
+            Query::Begin { is_demanded } => json!(lists.begin(&shared, from, is_demanded).await?),
+            Query::Part(number) => json!(lists.part(&shared, from, number).await?),
+        })
+    };
+    runtime.spawn(timeout(TIMEOUT, work)).await?.context("the primary could not list its cache in time")?
+}
+
+impl Lists {
+    async fn begin(&mut self, shared: &Shared, replica: MemberId, is_demanded: bool) -> anyhow::Result<Summary> {
+        let age_max = |list: &List| if is_demanded { DEMANDED_AGE_MAX } else { pace::rest(list.took, Duration::ZERO) };
+        if self.newest.as_ref().is_none_or(|list| list.made_at.elapsed() > age_max(list)) {
+            let warmer = shared.operations.engine.as_ref().and_then(|engine| engine.cache_warmer());
+            self.refresh(shared, warmer.context("this member has no cache")?.as_ref(), is_demanded).await?;
+        }
+        let Some(list) = &self.newest else { return Ok(Summary::default()) };
+        self.in_use.insert(replica, Arc::clone(list));
+        let skipped = list.hot_set.skipped().iter().take(SKIPPED_LISTED_MAX).cloned().collect();
+        Ok(Summary { id: list.id, parts: list.hot_set.part_count(), skipped })
+    }
+
+    async fn refresh(&mut self, shared: &Shared, warmer: &dyn CacheWarmer, is_demanded: bool) -> anyhow::Result<()> {
+        let (usage, started) = (warmer.usage().await?, Instant::now());
+        if self
+            .newest
+            .as_ref()
+            .map_or_else(|| pace::is_worth_copying(usage), |list| is_demanded || pace::has_changed(list.usage, usage))
+        {
+            let (hot_set, id) = (warmer.list(shared.host()).await?, regent_node::random::number());
+            tracing::debug!(parts = hot_set.part_count(), took = ?started.elapsed(), "Listed the cache");
+            self.newest = Some(Arc::new(List { id, hot_set, usage, made_at: Instant::now(), took: started.elapsed() }));
+        }
+        Ok(())
+    }
+
+    async fn part(&self, shared: &Shared, replica: MemberId, number: usize) -> anyhow::Result<(Option<Part>, Duration)> {
+        let (list, started) = (self.in_use.get(&replica).context("the primary's agent has restarted")?, Instant::now());
+        Ok((list.hot_set.part(shared.host(), number).await, started.elapsed()))
+    }
+}
