@@ -1,26 +1,21 @@
 //! Watches every agent and publishes the route, which tells sessions where the primary is.
-//!
-//! It also handles two requests from the agents. A drain pauses the sessions for a switchover. A survey lists the sessions that
-//! could not move to a new primary.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use regent_access::address_rules::remote_clients;
-use regent_proxyapi::{DRAIN_BUDGET, LISTED_MAX, REPORT, Report, View, WATCH, WATCH_TIMEOUT, Watch};
+use regent_proxyapi::maintenance::{CAPABILITY, FullView};
+use regent_proxyapi::{REPORT, Report, WATCH, WATCH_TIMEOUT, Watch};
 use serde::de::IgnoredAny;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::agents::REQUEST_TIMEOUT;
 use crate::args::host_name;
-use crate::shared::{Shared, Survey, lock};
-use crate::topology::{Drain, Task, Topology};
+use crate::maintenance;
+use crate::shared::{Shared, lock};
+use crate::topology::{Task, Topology};
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How long a survey waits for the sessions. A session answers once its transaction has ended, or once that transaction has run
-/// longer than a drain may take.
-const SURVEY_TIMEOUT: Duration = DRAIN_BUDGET.saturating_add(Duration::from_millis(200));
 
 struct AgentWatcher {
     shared: Arc<Shared>,
@@ -29,7 +24,7 @@ struct AgentWatcher {
 }
 
 pub(crate) fn start(shared: &Arc<Shared>) {
-    let topology = Mutex::new(Topology::new(&shared.args.agent));
+    let topology = Mutex::new(Topology::new(&shared.args.agent, shared.args.read_only_listen.map(|_| shared.args.max_lag)));
     let watcher = Arc::new(AgentWatcher { shared: Arc::clone(shared), id: rand::random(), topology });
     for seed in &shared.args.agent {
         watcher.spawn(seed, Task::Watch(seed.clone()));
@@ -38,21 +33,37 @@ pub(crate) fn start(shared: &Arc<Shared>) {
 
 impl AgentWatcher {
     fn spawn(self: &Arc<Self>, agent: &str, task: Task) {
-        let (this, agent) = (Arc::clone(self), agent.to_owned());
+        tokio::spawn(Arc::clone(self).run(agent.to_owned(), task));
+    }
+
+    async fn run(self: Arc<Self>, agent: String, task: Task) {
+        let shared = &self.shared;
         match task {
-            Task::Watch(address) => tokio::spawn(this.watch(address)),
-            Task::Drain(drain) => tokio::spawn(this.drain(agent, drain)),
-            Task::Survey(id) => tokio::spawn(this.survey(agent, id)),
-        };
+            Task::Watch(address) => self.watch(address).await,
+            Task::Step(member, id, step) => self.report(&agent, maintenance::step(shared, member, id, step).await).await,
+            Task::Survey(id, budget) => self.report(&agent, Some(maintenance::survey(shared, id, budget).await)).await,
+            Task::Tally(id) => self.report(&agent, Some(maintenance::tally(shared, id).await)).await,
+            Task::Drain(member, drain) => {
+                // An agent before 0.8 announces no steps, and waits for this report instead.
+                if shared.route().step.is_none() {
+                    self.report(&agent, maintenance::drain(shared, member, drain).await).await;
+                }
+                sleep_until(drain.expires()).await;
+                self.update(|_| ());
+            }
+        }
     }
 
     async fn watch(self: Arc<Self>, agent: String) {
         let args = &self.shared.args;
-        let (name, clients) = (args.name.clone().unwrap_or_else(host_name), remote_clients(args.listen.ip(), args.allow.clone()));
+        let widest = args.client_addresses().find(|ip| !ip.is_loopback()).unwrap_or_else(|| args.listen.ip());
+        let (name, clients) = (args.name.clone().unwrap_or_else(host_name), remote_clients(widest, args.allow.clone()));
         let mut request = Watch { proxy: self.id, name, seen: None, clients, address: None };
         let mut last_error = None;
         loop {
-            match self.shared.agents.call::<View>(&agent, WATCH, &request, WATCH_TIMEOUT + REQUEST_TIMEOUT).await {
+            let mut body = serde_json::json!(request);
+            body[CAPABILITY] = true.into();
+            match self.shared.agents.call::<FullView>(&agent, WATCH, &body, WATCH_TIMEOUT + REQUEST_TIMEOUT).await {
                 Ok(view) => {
                     if last_error.take().is_some() {
                         tracing::info!(agent, "The agent answers again");
@@ -85,54 +96,20 @@ impl AgentWatcher {
         let route = topology.route(Instant::now());
         self.shared.metrics.record_route(&route);
         self.shared.route.send_if_modified(|published| {
-            if let Some(target) = route.target.as_ref().filter(|_| route.target != published.target) {
-                tracing::info!(address = target.address, epoch = target.token.1.0, "Sessions go to the primary");
+            if let Some(target) = route.target.as_ref().filter(|_| route.target != published.target && route.drain.is_none()) {
+                tracing::info!(address = target.address, epoch = route.token.1.0, "Sessions go to the primary");
+            }
+            if route.replicas != published.replicas {
+                let replicas: Vec<_> = route.replicas.iter().map(|replica| &replica.address).collect();
+                tracing::info!(?replicas, "The replicas for read-only sessions have changed");
             }
             std::mem::replace(published, route) != *published
         });
         result
     }
 
-    async fn drain(self: Arc<Self>, agent: String, drain: Drain) {
-        if timeout(drain.budget, self.shared.wait_until_drained()).await.is_ok() {
-            tracing::info!(ms = drain.started.elapsed().as_millis(), "All sessions are held for a switchover");
-            self.report(&agent, Report { id: drain.id, ..Report::default() }).await;
-        } else {
-            let (sessions, held) = (self.shared.metrics.sessions.get(), self.shared.metrics.held_sessions.get());
-            tracing::warn!(
-                sessions,
-                held,
-                "The drain has expired. The other sessions are in a transaction, or their state is not read yet"
-            );
-        }
-        sleep_until(drain.expires()).await;
-        self.update(|_| ());
-    }
-
-    async fn survey(self: Arc<Self>, agent: String, id: u64) {
-        let (findings, mut receiver) = mpsc::channel(LISTED_MAX);
-        // The channel closes when every session has dropped its copy.
-        drop(self.shared.surveys.send(Survey { id, findings }));
-        let (mut report, deadline) = (Report { id, ..Report::default() }, Instant::now() + SURVEY_TIMEOUT);
-        loop {
-            match timeout_at(deadline, receiver.recv()).await {
-                Ok(Some(session)) => {
-                    report.unmovable += 1;
-                    report.listed.push(session);
-                    report.listed.truncate(LISTED_MAX);
-                }
-                Ok(None) => break,
-                Err(_) => {
-                    // Count sessions that did not answer as unmovable: they would be too slow for a drain too.
-                    report.unmovable += receiver.sender_strong_count() as u64;
-                    break;
-                }
-            }
-        }
-        self.report(&agent, report).await;
-    }
-
-    async fn report(&self, agent: &str, report: Report) {
+    async fn report(&self, agent: &str, report: Option<Report>) {
+        let Some(report) = report else { return };
         let report = Report { proxy: self.id, sessions: self.shared.metrics.sessions.get().unsigned_abs(), ..report };
         if let Err(error) = self.shared.agents.call::<IgnoredAny>(agent, REPORT, &report, REQUEST_TIMEOUT).await {
             tracing::warn!(agent, error = format!("{error:#}"), "Cannot report to the agent");

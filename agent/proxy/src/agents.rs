@@ -19,9 +19,9 @@ use tokio::time::timeout;
 use zeroize::Zeroizing;
 
 use crate::args::Args;
+use crate::route::Route;
 use crate::shared::lock;
 use crate::tls;
-use crate::topology::Route;
 
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const CACHED_ACCOUNTS_MAX: usize = 10_000;
@@ -92,7 +92,7 @@ impl Agents {
         body: &impl Serialize,
         max_wait: Duration,
     ) -> anyhow::Result<T> {
-        let others = route.agents.iter().filter(|agent| Some(*agent) != route.primary_agent.as_ref());
+        let others = route.agents.values().filter(|agent| Some(*agent) != route.primary_agent.as_ref());
         let agents: Vec<_> = route.primary_agent.iter().chain(others).collect();
         let mut first_error = None;
         for agent in agents {

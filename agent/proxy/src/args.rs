@@ -1,6 +1,6 @@
 //! The command line. Doc comments are the `--help` text.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,6 +17,12 @@ pub struct Args {
     /// Listen for clients on this address.
     #[arg(long, env = "REGENT_PROXY_LISTEN", value_name = "IP:PORT", default_value = "127.0.0.1:6000")]
     pub(crate) listen: SocketAddr,
+    /// Listen for read-only clients on this address, and balance them over the replicas.
+    #[arg(long, env = "REGENT_PROXY_READ_ONLY_LISTEN", value_name = "IP:PORT")]
+    pub(crate) read_only_listen: Option<SocketAddr>,
+    /// Keep read-only clients off replicas that lag by this much. It is rounded up to whole seconds.
+    #[arg(long, env = "REGENT_PROXY_MAX_LAG", value_name = "TIME", default_value = "10s", value_parser = parse_timeout)]
+    pub(crate) max_lag: Duration,
     /// Accept clients only from these addresses or networks, separated by commas.
     #[arg(long, env = "REGENT_PROXY_ALLOW", value_name = "CIDR", value_delimiter = ',', default_value = "0.0.0.0/0,::/0")]
     pub(crate) allow: Vec<Network>,
@@ -59,6 +65,12 @@ pub struct Args {
     /// Relay on this many threads. The default is half of the CPUs, and at most 4.
     #[arg(long, env = "REGENT_PROXY_THREADS", value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     pub(crate) threads: Option<u8>,
+}
+
+impl Args {
+    pub(crate) fn client_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.read_only_listen.into_iter().chain([self.listen]).map(|address| address.ip())
+    }
 }
 
 pub(crate) fn host_name() -> String {

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use tokio::sync::OnceCell;
 
@@ -10,14 +11,20 @@ use crate::shared::lock;
 
 /// The ID of the switchover or dry run, the account and the database.
 type Key = (u64, String, Vec<u8>);
+type Entry<T> = (Instant, Arc<OnceCell<T>>);
+
+/// The drains of several servers can overlap.
+const OTHER_ROUNDS_KEPT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub(crate) struct CatalogCache<T>(Mutex<HashMap<Key, Arc<OnceCell<T>>>>);
+pub(crate) struct CatalogCache<T>(Mutex<HashMap<Key, Entry<T>>>);
 
 impl<T> CatalogCache<T> {
     pub(crate) fn entry(&self, round: u64, user: &str, database: &[u8]) -> Arc<OnceCell<T>> {
         let mut entries = lock(&self.0);
-        entries.retain(|key, _| key.0 == round);
-        Arc::clone(entries.entry((round, user.to_owned(), database.to_vec())).or_default())
+        entries.retain(|key, (created, _)| key.0 == round || created.elapsed() < OTHER_ROUNDS_KEPT);
+        Arc::clone(
+            &entries.entry((round, user.to_owned(), database.to_vec())).or_insert_with(|| (Instant::now(), Arc::default())).1,
+        )
     }
 }

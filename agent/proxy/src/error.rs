@@ -74,6 +74,9 @@ pub(crate) enum Error {
     /// The proxy cannot complete a client's login. The client receives this message.
     #[error("{0}")]
     Login(&'static str),
+    /// MySQL asks for the password itself, because the account is not in its authentication cache.
+    #[error("the server asks for a password that the proxy has not seen")]
+    NotCached,
     #[error("no agent can check the password: {0:#}")]
     PasswordCheck(anyhow::Error),
 }

@@ -4,7 +4,7 @@ use prometheus::core::Collector;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry, Result, TextEncoder};
 
 use crate::error::Cause;
-use crate::topology::Route;
+use crate::route::Route;
 
 pub(crate) struct Metrics {
     registry: Registry,
@@ -15,6 +15,7 @@ pub(crate) struct Metrics {
     pub(crate) denied_connections: IntCounter,
     closed_sessions: IntCounterVec,
     agents: IntGauge,
+    replicas: IntGauge,
     epoch: IntGauge,
 }
 
@@ -35,6 +36,7 @@ impl Metrics {
             refused_connections: counter("regent_proxy_refused_connections_total", "Connections beyond --max-connections.")?,
             denied_connections: counter("regent_proxy_denied_connections_total", "Connections from addresses outside --allow.")?,
             agents: gauge("regent_proxy_agents", "Agents that answer.")?,
+            replicas: gauge("regent_proxy_replicas", "Replicas that take read-only sessions.")?,
             epoch: gauge("regent_proxy_epoch", "The newest epoch.")?,
             closed_sessions: closed,
             registry,
@@ -47,6 +49,7 @@ impl Metrics {
 
     pub(crate) fn record_route(&self, route: &Route) {
         self.agents.set(route.agents.len() as i64);
+        self.replicas.set(route.replicas.len() as i64);
         self.epoch.set(route.token.1.0.cast_signed());
     }
 

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -9,11 +10,40 @@ use crate::error::Result;
 use crate::peer::Peer;
 use crate::tracker::{Gate, Phase, Tracker};
 
+/// A transaction that waits this long for its client counts as stalled.
+pub(crate) const STALL_TIME: Duration = Duration::from_millis(100);
+
 pub(crate) struct Relay {
     pub(crate) client: Peer,
     pub(crate) server: Peer,
-    /// When the running transaction began.
-    pub(crate) busy_since: Option<Instant>,
+    pub(crate) activity: Activity,
+}
+
+pub(crate) struct Activity {
+    phase: Phase,
+    /// When the phase began.
+    pub(crate) since: Instant,
+    /// Whether the running or last transaction has stalled.
+    pub(crate) has_stalled: bool,
+}
+
+impl Activity {
+    pub(crate) fn new() -> Self {
+        Self { phase: Phase::Idle, since: Instant::now(), has_stalled: false }
+    }
+
+    /// Zero if the session is in another phase.
+    pub(crate) fn time_in(&self, phase: Phase) -> Duration {
+        if self.phase == phase { self.since.elapsed() } else { Duration::ZERO }
+    }
+
+    fn observe(&mut self, phase: Phase) {
+        if phase != self.phase {
+            self.has_stalled =
+                self.phase != Phase::Idle && (self.has_stalled || self.time_in(Phase::InTransaction) >= STALL_TIME);
+            (self.phase, self.since) = (phase, Instant::now());
+        }
+    }
 }
 
 impl Relay {
@@ -25,17 +55,13 @@ impl Relay {
 
     /// Each side is read only once the output to the other side is flushed, which bounds the buffers.
     fn poll(&mut self, context: &mut Context<'_>, tracker: &mut impl Tracker, gate: Gate) -> Poll<Result<()>> {
-        let Self { client, server, busy_since } = self;
+        let Self { client, server, activity } = self;
         loop {
             tracker.forward_server_data(&mut server.input, &mut client.output)?;
-            if tracker.phase() == Phase::Idle {
-                *busy_since = None;
-            }
+            activity.observe(tracker.phase());
             tracker.forward_client_data(&mut client.input, &mut server.output, gate)?;
             let phase = tracker.phase();
-            if phase != Phase::Idle {
-                busy_since.get_or_insert_with(Instant::now);
-            }
+            activity.observe(phase);
             // Ignore a write error here, because the server's error message may still be waiting to be read.
             let requests_sent = matches!(server.poll_flush(context), Poll::Ready(Ok(())));
             let replies_sent = client.poll_flush(context)?.is_ready();

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::args::Args;
+use crate::attachment::Wanted;
 use crate::error::Cause;
 use crate::mysql::Mysql;
 use crate::peer::{Peer, Side};
@@ -48,6 +49,10 @@ pub fn run(args: Args) -> anyhow::Result<()> {
 async fn serve(shared: Arc<Shared>) -> anyhow::Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let (listener, started) = (listen(shared.args.listen).await?, CancellationToken::new());
+    let read_only = match shared.args.read_only_listen {
+        Some(address) => Some(listen(address).await?),
+        None => None,
+    };
     if let Some(address) = shared.args.status_listen {
         tokio::spawn(status::serve(Arc::clone(&shared), listen(address).await?, started.clone()));
     }
@@ -56,7 +61,7 @@ async fn serve(shared: Arc<Shared>) -> anyhow::Result<()> {
     tokio::spawn(announce_start(Arc::clone(&shared), started));
     let sessions = TaskTracker::new();
     tokio::select! {
-        () = accept_clients(&shared, listener, &sessions) => {}
+        () = accept_clients(&shared, listener, read_only, &sessions) => {}
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
@@ -71,7 +76,7 @@ async fn serve(shared: Arc<Shared>) -> anyhow::Result<()> {
 }
 
 async fn announce_start(shared: Arc<Shared>, started: CancellationToken) {
-    if !shared.wait_for_route(|route| route.target.as_ref().map(|_| route.server_lacks_tls)).await {
+    if !shared.wait_for_route(|route| route.has_server().then_some(route.server_lacks_tls)).await {
         shared.tls_identity().await;
     }
     tracing::info!(address = %shared.args.listen, "Ready for clients");
@@ -94,20 +99,25 @@ pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     }
 }
 
-async fn accept_clients(shared: &Arc<Shared>, listener: TcpListener, sessions: &TaskTracker) {
+async fn accept_clients(shared: &Arc<Shared>, listener: TcpListener, read_only: Option<TcpListener>, sessions: &TaskTracker) {
     let limit = connection_limit(shared.args.max_connections);
     // Only connections that have not logged in can be evicted.
     let limiter = Limiter::new(Limits { all: limit, each: limit, yields: Eviction::Oldest });
     let allowed = AllowList::new(shared.args.allow.clone());
     loop {
-        let (stream, from) = accept(&listener).await;
+        let ((stream, from), wanted) = tokio::select! {
+            client = accept(&listener) => (client, Wanted::Primary { since: None }),
+            Some(client) = async { Some(accept(read_only.as_ref()?).await) } => (client, Wanted::Replica),
+        };
         if !allowed.admits(from.ip()) {
             shared.metrics.denied_connections.inc();
             regent_net::socket::reset(stream);
             continue;
         }
         match limiter.acquire(from.ip()) {
-            Some(slot) => drop(sessions.spawn(serve_client(Arc::clone(shared), Peer::new(Side::Client, stream), from, slot))),
+            Some(slot) => {
+                drop(sessions.spawn(serve_client(Arc::clone(shared), Peer::new(Side::Client, stream), from, slot, wanted)))
+            }
             None => refuse(shared, &stream),
         }
     }
@@ -125,15 +135,15 @@ fn refuse(shared: &Shared, stream: &TcpStream) {
     let _closes_anyway = SockRef::from(stream).send(&error);
 }
 
-async fn serve_client(shared: Arc<Shared>, client: Peer, from: SocketAddr, slot: Slot) {
+async fn serve_client(shared: Arc<Shared>, client: Peer, from: SocketAddr, slot: Slot, wanted: Wanted) {
     let engine = tokio::select! {
         engine = timeout(shared.args.hold_timeout, shared.wait_for_route(|route| route.engine)) => engine,
         () = slot.evicted() => return shared.metrics.refused_connections.inc(),
         () = shared.stop.cancelled() => return,
     };
     match engine {
-        Ok(EngineKind::Postgres) => session::serve::<Postgres>(&shared, client, from, slot).await,
-        Ok(_) => session::serve::<Mysql>(&shared, client, from, slot).await,
+        Ok(EngineKind::Postgres) => session::serve::<Postgres>(&shared, client, from, slot, wanted).await,
+        Ok(_) => session::serve::<Mysql>(&shared, client, from, slot, wanted).await,
         Err(_) => shared.metrics.count_closed(Cause::NoPrimary),
     }
 }

@@ -1,30 +1,30 @@
-//! What all sessions share, and how a session gets a server.
+//! What all sessions share.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use regent_net::DnsCache;
 use regent_proxyapi::UnmovableSession;
-use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, broadcast, mpsc, watch};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::agents::Agents;
 use crate::args::Args;
+use crate::attachment::Load;
+use crate::casualties::Casualties;
 use crate::error::{Cause, Result};
 use crate::metrics::Metrics;
-use crate::peer::{Peer, Side};
+use crate::route::{Route, Target};
 use crate::tls::Identity;
-use crate::topology::{Route, Target, Token};
 use crate::{mysql, postgres};
 
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-pub(crate) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 const SURVEYS_MAX: usize = 4;
 /// Limits concurrent reads of session state. If a switchover leaves too little time for all reads, most then finish rather than
 /// none.
 const CONCURRENT_CAPTURES: usize = 32;
+/// Limits the work on idle sessions, which runs beside the applications.
+const CONCURRENT_IDLE_SESSIONS: usize = 4;
 
 pub(crate) struct Shared {
     pub(crate) args: Args,
@@ -39,22 +39,58 @@ pub(crate) struct Shared {
     pub(crate) capture_permits: Semaphore,
     /// Shared with `agents`. Watching an agent keeps its host name cached, so a database server with the same host name is cached
     /// too.
-    dns: Arc<DnsCache>,
-    /// Counts the attachments. Each [`Attachment`] holds a receiver, so the channel is closed when none is left.
-    attachments: watch::Sender<()>,
+    pub(crate) dns: Arc<DnsCache>,
+    pub(crate) idle_permits: Semaphore,
+    pub(crate) reconnect_turn: Arc<Semaphore>,
+    pub(crate) load: watch::Sender<Load>,
+    /// The transactions that wait for their client during the primary's drain.
+    pub(crate) stalled: Counter,
+    /// The drained sessions that have neither moved, nor been parked or closed.
+    pub(crate) moving: Counter,
+    /// The held sessions that cannot move.
+    pub(crate) unmovable: Mutex<Casualties>,
+    /// The sessions that the proxy has closed since the last switchover began.
+    pub(crate) closed: Mutex<Casualties>,
 }
 
-/// Asks each session whether it could move to a new primary, for a switchover's dry run.
+/// A request to each session on the primary. It is complete when every session has dropped its copy.
 #[derive(Clone)]
 pub(crate) struct Survey {
     pub(crate) id: u64,
+    pub(crate) purpose: Purpose,
     pub(crate) findings: mpsc::Sender<UnmovableSession>,
 }
 
-/// The right to send requests to the primary. The drain before a switchover is complete when no session has this right.
-pub(crate) struct Attachment {
-    pub(crate) target: Arc<Target>,
-    _counted: watch::Receiver<()>,
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose {
+    /// Report if a drain of this length would close the session.
+    Check {
+        budget: Duration,
+    },
+    Park,
+}
+
+#[derive(Default)]
+pub(crate) struct Counter(watch::Sender<usize>);
+
+/// Counts until it is dropped.
+pub(crate) struct Counted<'a>(&'a Counter);
+
+impl Counter {
+    pub(crate) fn enter(&self) -> Counted<'_> {
+        self.0.send_modify(|count| *count += 1);
+        Counted(self)
+    }
+
+    pub(crate) async fn until(&self, condition: impl Fn(usize) -> bool) {
+        wait_for(&self.0, |count| condition(*count).then_some(())).await;
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.0.send_modify(|count| *count -= 1);
+    }
 }
 
 impl Shared {
@@ -71,7 +107,13 @@ impl Shared {
             mysql: mysql::SharedState::default(),
             capture_permits: Semaphore::new(CONCURRENT_CAPTURES),
             dns,
-            attachments: watch::Sender::new(()),
+            idle_permits: Semaphore::new(CONCURRENT_IDLE_SESSIONS),
+            reconnect_turn: Arc::new(Semaphore::new(1)),
+            load: watch::Sender::default(),
+            stalled: Counter::default(),
+            moving: Counter::default(),
+            unmovable: Mutex::default(),
+            closed: Mutex::default(),
             args,
         })
     }
@@ -88,67 +130,25 @@ impl Shared {
         wait_for(&self.tls_identity, Option::clone).await
     }
 
-    pub(crate) async fn wait_until_superseded(&self, token: Token) {
-        self.wait_for_route(|route| (route.token != token).then_some(())).await;
+    pub(crate) async fn wait_until_superseded(&self, target: &Target) {
+        self.wait_for_route(|route| route.supersedes(target).then_some(())).await;
     }
 
-    /// Abandons `work` when a newer epoch begins. A dead host does not close its connections, so `work` could hang.
-    pub(crate) async fn within_epoch<T>(&self, token: Token, work: impl Future<Output = Result<T>>) -> Result<T> {
+    /// Abandons `work` when the primary `target` is replaced. A dead host does not close its connections, so `work` could hang.
+    pub(crate) async fn within_epoch<T>(&self, target: &Target, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             biased;
-            () = self.wait_until_superseded(token) => Err(Cause::Failover.into()),
+            () = self.wait_until_superseded(target) => Err(Cause::Failover.into()),
             result = work => result,
         }
-    }
-
-    pub(crate) async fn wait_until_drained(&self) {
-        self.attachments.closed().await;
     }
 
     pub(crate) fn hold_deadline(&self) -> Instant {
         Instant::now() + self.args.hold_timeout
     }
-
-    /// Waits for a primary. `previous` identifies the epoch in which an existing session last ran. Such a session needs a primary
-    /// that has lost no commit since then.
-    pub(crate) async fn attach(&self, previous: Option<Token>, deadline: Instant) -> Result<Attachment> {
-        // The route is locked while this runs, so no drain can begin without counting the attachment.
-        let attaching = self.wait_for_route(|route| {
-            let target = route.target.clone()?;
-            let is_lossless = previous.map_or(Some(true), |token| route.is_lossless_since(token))?;
-            Some(is_lossless.then(|| Attachment { target, _counted: self.attachments.subscribe() }).ok_or(Cause::DataLoss))
-        });
-        tokio::select! {
-            biased;
-            attached = timeout_at(deadline, attaching) => Ok(attached.unwrap_or(Err(Cause::NoPrimary))?),
-            () = self.stop.cancelled() => Err(Cause::Shutdown.into()),
-        }
-    }
-
-    /// Like [`Self::attach`], and also connects. Retries, because the route may briefly point to a crashed server.
-    pub(crate) async fn connect(&self, previous: Option<Token>, deadline: Instant) -> Result<(Attachment, Peer)> {
-        let mut last_error = None;
-        while Instant::now() < deadline {
-            let attachment = self.attach(previous, deadline).await?;
-            let target = Arc::clone(&attachment.target);
-            let connecting = async { TcpStream::connect(&*self.dns.resolve(&target.address).await?).await };
-            tokio::select! {
-                () = self.wait_until_superseded(target.token) => continue,
-                connected = timeout(CONNECT_TIMEOUT, connecting) => match connected {
-                    Ok(Ok(stream)) => return Ok((attachment, Peer::new(Side::Server, stream))),
-                    Ok(Err(error)) => last_error = Some(format!("{}: {error}", target.address)),
-                    Err(_) => last_error = Some(format!("{}: timed out", target.address)),
-                },
-            }
-            drop(attachment);
-            sleep(RECONNECT_PAUSE).await;
-        }
-        tracing::warn!(error = last_error, "Cannot connect to the primary");
-        Err(Cause::NoPrimary.into())
-    }
 }
 
-async fn wait_for<V, T>(sender: &watch::Sender<V>, find: impl Fn(&V) -> Option<T>) -> T {
+pub(crate) async fn wait_for<V, T>(sender: &watch::Sender<V>, find: impl Fn(&V) -> Option<T>) -> T {
     let mut receiver = sender.subscribe();
     loop {
         if let Some(found) = find(&receiver.borrow_and_update()) {

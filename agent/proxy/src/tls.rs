@@ -63,10 +63,10 @@ impl Identity {
     async fn from_agent(shared: &Shared) -> anyhow::Result<Self> {
         let mut hosts = shared.args.tls_host.clone();
         hosts.extend(["localhost", "127.0.0.1", "::1", &host_name()].into_iter().flat_map(host));
-        hosts.extend(Some(shared.args.listen.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
+        hosts.extend(shared.args.client_addresses().filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
         hosts.sort();
         hosts.dedup();
-        let route = shared.wait_for_route(|route| route.target.is_some().then(|| route.clone())).await;
+        let route = shared.wait_for_route(|route| route.has_server().then(|| route.clone())).await;
         let issued: Certificate =
             shared.agents.call_any(&route, CERTIFICATE, &CertificateRequest { hosts }, REQUEST_TIMEOUT).await?;
         Self::new(&issued.chain, &issued.key)

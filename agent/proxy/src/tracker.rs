@@ -1,6 +1,9 @@
 //! What the state machines of both wire protocols have in common.
 
+use std::sync::LazyLock;
+
 use bytes::{Buf as _, BytesMut};
+use regex::bytes::Regex;
 
 use crate::error::Cause;
 
@@ -71,6 +74,14 @@ impl Gate {
             (Self::FinishTransaction, Phase::Idle) | (Self::FinishRequest, Phase::Idle | Phase::InTransaction)
         )
     }
+}
+
+/// Whether `sql` looks like the start of a transaction.
+pub(crate) fn is_begin(sql: &[u8]) -> bool {
+    static BEGIN: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r"(?is-u)\A(?:\s|/\*(?:[^*]|\*[^/])*\*/)*(?:begin|start|xa|set\s+transaction)\b").expect("a valid pattern")
+    });
+    BEGIN.is_match(sql)
 }
 
 /// Moves up to `remaining` bytes of the current message, and returns them.

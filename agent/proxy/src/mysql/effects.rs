@@ -83,7 +83,7 @@ pub(super) struct Effects {
     pub(super) has_time_literal: bool,
     pub(super) names: Names,
     is_dynamic_sql: bool,
-    defines_program: bool,
+    pub(super) defines_program: bool,
 }
 
 /// The tokens of a statement that are not yet matched.
@@ -182,7 +182,8 @@ impl Effects {
             (_, Token::Symbol(b'(')) if first.is("lastval") => self.record_read(SEQUENCE_VALUE),
             (_, Token::Symbol(_) | Token::Quoted(..)) => {}
             (Token::Symbol(b'@' | b'.'), _) if second.is_any(&["warning_count", "error_count"]) => self.record_read(WARNINGS),
-            _ if second.is("currval") || (first.is("previous") && second.is("value")) => self.record_read(SEQUENCE_VALUE),
+            (Token::Symbol(b'.'), _) if second.is("currval") => self.record_read(SEQUENCE_VALUE),
+            _ if first.is("previous") && second.is("value") => self.record_read(SEQUENCE_VALUE),
             _ if second.is("diagnostics") && first.is_any(&["get", "current"]) => self.record_read(ROW_COUNT | WARNINGS),
             _ if first.is("show") && second.is_any(&["warnings", "errors", "count"]) => self.record_read(WARNINGS),
             _ => self.calcs_found_rows |= second.is("sql_calc_found_rows"),

@@ -23,7 +23,7 @@ const SUPPORTED_ON_MARIADB: MariadbCapabilities =
 pub(super) const SSL_REQUEST_LEN: usize = 32;
 pub(super) const NATIVE_PASSWORD: &[u8] = b"mysql_native_password";
 
-pub(super) struct Greeting(HandshakePacket<'static>);
+pub(crate) struct Greeting(HandshakePacket<'static>);
 
 /// A client's `HandshakeResponse41`. Unlike the type of `mysql_common`, it keeps the client's collation and flags as they are.
 #[derive(Clone)]
@@ -86,6 +86,13 @@ impl Greeting {
         let [own, other] = [&own, &other].map(|version| version.trim_start_matches("5.5.5-").split('.').take(2));
         own.eq(other)
     }
+}
+
+/// PHP's driver compresses if the application asks for it, even if the server does not offer it. Other drivers then do not.
+pub(super) fn insists_on_compression(response: &[u8]) -> bool {
+    const PHP: &[u8] = b"_client_name\x07mysqlnd";
+    let flags = Flags::from_bits_retain(ParseBuf(response).checked_eat_u32_le().unwrap_or(0));
+    flags.contains(Flags::CLIENT_COMPRESS) && response.windows(PHP.len()).any(|attribute| attribute == PHP)
 }
 
 impl HandshakeResponse {

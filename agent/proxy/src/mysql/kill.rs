@@ -7,13 +7,14 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
+use regent_core::MemberId;
+
 use crate::shared::{Shared, lock};
-use crate::topology::Token;
 
 /// The lowest ID that the proxy assigns. IDs stay below 2^31, because some drivers read them as signed.
 pub(super) const FIRST_ID: u32 = 1 << 30;
 
-pub(super) type ConnectionIds = Mutex<HashMap<u32, Option<(Token, u32)>>>;
+pub(super) type ConnectionIds = Mutex<HashMap<u32, Option<(MemberId, u32)>>>;
 /// Maps a proxy-assigned connection ID to the server's ID. Returns `None` unless the target session is on the same server as the
 /// session that sends the `KILL`.
 pub(super) type Resolver = Box<dyn Fn(u32) -> Option<u32> + Send + Sync>;
@@ -36,10 +37,15 @@ impl Registration {
         Self { shared: Arc::clone(shared), client_id }
     }
 
-    pub(super) fn map_to_server(&self, token: Token, server_connection_id: u32) -> Resolver {
+    /// After a restart, the server gives the ID to another session.
+    pub(super) fn unmap(&self) {
+        lock(&self.shared.mysql.connection_ids).insert(self.client_id, None);
+    }
+
+    pub(super) fn map_to_server(&self, member: MemberId, server_connection_id: u32) -> Resolver {
         let shared = Arc::clone(&self.shared);
-        lock(&shared.mysql.connection_ids).insert(self.client_id, Some((token, server_connection_id)));
-        Box::new(move |id| lock(&shared.mysql.connection_ids).get(&id)?.filter(|(other, _)| *other == token).map(|(_, id)| id))
+        lock(&shared.mysql.connection_ids).insert(self.client_id, Some((member, server_connection_id)));
+        Box::new(move |id| lock(&shared.mysql.connection_ids).get(&id)?.filter(|(other, _)| *other == member).map(|(_, id)| id))
     }
 }
 

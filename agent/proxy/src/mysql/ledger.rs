@@ -51,6 +51,8 @@ pub(super) struct Ledger {
     reads_results: bool,
     /// The stored programs as listed at the last switchover attempt.
     pub(super) programs: Programs,
+    /// The session has created a stored program on its present server.
+    pub(super) has_defined_program: bool,
     history: History,
     /// The number of the last request that ran in a transaction, which consumed any earlier `SET TRANSACTION`.
     last_transaction_request: u64,
@@ -92,14 +94,17 @@ impl Ledger {
     }
 
     /// Fails if a stored program may have left state that the server does not show.
-    pub(super) fn check_programs(&self) -> Result<(), Cause> {
+    pub(super) fn check_programs(&self, programs: &Programs) -> Result<(), Cause> {
         let changed_since_prepare = |effect, is_affected: fn(&&Source) -> bool| {
             let sources = self.statements.sources().filter_map(|(_, source)| source).filter(is_affected);
-            sources.map(|source| source.context.request_count).min().is_some_and(|oldest| self.may_have_effect(effect, oldest))
+            sources
+                .map(|source| source.context.request_count)
+                .min()
+                .is_some_and(|oldest| self.may_have_effect(programs, effect, oldest))
         };
-        if self.may_have_effect(KEEPS_STATE, 0) {
+        if self.may_have_effect(programs, KEEPS_STATE, 0) {
             Err(Cause::UnknownState)
-        } else if self.may_have_effect(SETS_TRANSACTION, self.last_transaction_request) {
+        } else if self.may_have_effect(programs, SETS_TRANSACTION, self.last_transaction_request) {
             Err(Cause::Setting)
         } else if changed_since_prepare(SETS_PREPARE_VARIABLE, |_| true)
             || changed_since_prepare(SETS_TIME_ZONE, |source| source.has_time_literal)
@@ -110,8 +115,8 @@ impl Ledger {
         }
     }
 
-    fn may_have_effect(&self, effect: u16, after_request: u64) -> bool {
-        self.programs.effects(&self.history.names_after(after_request)) & effect != 0
+    fn may_have_effect(&self, programs: &Programs, effect: u16, after_request: u64) -> bool {
+        programs.effects(&self.history.names_after(after_request)) & effect != 0
     }
 
     /// Adds to `effects` those of the prepared statements that the request runs with `EXECUTE`.
@@ -145,9 +150,11 @@ impl Ledger {
 
     /// Resets the expected counters after the session has moved to a new server connection.
     pub(super) fn on_moved(&mut self) {
+        self.has_defined_program = false;
         self.statement_counts = [(PREPARE_COUNTER, self.statements.named_count() as u64)].into();
         // Sequence values stay marked as lost, because the proxy cannot tell which sequences a later statement advances.
-        self.lost_results |= if self.is_mariadb && self.may_have_effect(USES_SEQUENCE, 0) { SEQUENCE_VALUE } else { 0 };
+        self.lost_results |=
+            if self.is_mariadb && self.may_have_effect(&self.programs, USES_SEQUENCE, 0) { SEQUENCE_VALUE } else { 0 };
     }
 
     pub(super) fn on_transaction_start(&mut self) {
@@ -184,6 +191,7 @@ impl Ledger {
 
     fn record_results(&mut self, effects: &Effects, outcome: Outcome) {
         self.context.request_count += 1;
+        self.has_defined_program |= effects.defines_program;
         self.history.record(&effects.names, self.context.request_count);
         self.has_warnings = outcome.error.is_some() || outcome.warnings > 0;
         self.reads_results |= effects.results_read != 0 || effects.calcs_found_rows;

@@ -6,13 +6,13 @@ use mysql_common::io::ParseBuf;
 use regent_proxyapi::{Method, Proof};
 use socket2::SockRef;
 
-use super::handshake::{HandshakeResponse, NATIVE_PASSWORD, SSL_REQUEST_LEN};
+use super::handshake::{HandshakeResponse, NATIVE_PASSWORD, SSL_REQUEST_LEN, insists_on_compression};
 use super::wire::{self, EOF as AUTH_SWITCH, FAST_AUTH_OK, OK, Packets};
 use crate::agents::Secret;
 use crate::error::{Cause, Error, Result};
+use crate::route::Target;
 use crate::shared::Shared;
 use crate::tls;
-use crate::topology::Target;
 
 const CACHING_SHA2: &[u8] = b"caching_sha2_password";
 /// Over TLS, this plugin and `mysql_clear_password` send the plaintext password.
@@ -46,6 +46,9 @@ pub(super) async fn read_handshake(shared: &Shared, client: &mut Packets<'_>) ->
         let _best_effort = client.peer.plain_socket().map(|socket| SockRef::from(socket).set_tcp_quickack(true));
         shared.tls_identity().await.accept(client.peer).await?;
         payload = client.read().await?;
+    }
+    if insists_on_compression(&payload) {
+        return Err(Error::Login("compression is not supported: turn it off in the client"));
     }
     Ok(HandshakeResponse::parse(&payload).ok_or(Cause::Protocol)?.with_tls(client.peer.is_tls())?)
 }
@@ -116,7 +119,7 @@ pub(super) async fn authenticate_again(server: &mut Packets<'_>, credential: &Cr
         match &request[..] {
             [OK, ..] => return Ok(()),
             FAST_AUTH_OK => {}
-            FULL_AUTH => server.write(&credential.respond(CLEAR_PASSWORD, &[])?),
+            FULL_AUTH => server.write(&credential.respond(CLEAR_PASSWORD, &[]).map_err(|_| Error::NotCached)?),
             [AUTH_SWITCH, switch @ ..] => {
                 let (plugin, nonce) = parse_switch(switch);
                 server.write(&credential.respond(&plugin, &nonce)?);

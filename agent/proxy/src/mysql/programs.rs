@@ -3,16 +3,20 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use regent_proxyapi::programs::{DYNAMIC_SQL_EFFECTS, NameKey, StoredPrograms, USES_SEQUENCE};
 use regent_proxyapi::{STORED_PROGRAMS, STORED_PROGRAMS_TIMEOUT};
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use crate::agents::Unsupported;
-use crate::shared::Shared;
+use crate::shared::{Shared, lock};
 
 /// Maximum number of names tracked for one request, and for a session's history.
 const NAMES_MAX: usize = 2048;
+/// A drain that follows its preparation within this time uses the same list, so that the lookup is not part of the pause.
+const PREFETCH_VALIDITY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Default)]
 pub(super) enum Programs {
@@ -50,6 +54,11 @@ impl Lookup {
     /// Runs the lookup in the background, because reading a large catalog would exhaust the drain's time budget.
     pub(super) fn start(shared: &Arc<Shared>, round: u64) -> Self {
         let lookup = Self(shared.mysql.stored_programs.entry(round, "", &[]));
+        if let Some((_, programs)) =
+            lock(&shared.mysql.prefetched_programs).take().filter(|(at, _)| at.elapsed() < PREFETCH_VALIDITY)
+        {
+            let _already_listed = lookup.0.set(programs);
+        }
         let (background, shared) = (lookup.clone(), Arc::clone(shared));
         tokio::spawn(async move { background.result(&shared).await });
         lookup
@@ -57,6 +66,18 @@ impl Lookup {
 
     pub(super) async fn result(&self, shared: &Shared) -> Programs {
         self.0.get_or_init(|| Programs::fetch(shared)).await.clone()
+    }
+}
+
+/// Runs the lookup of `round` before any session has to wait for it.
+pub(crate) async fn prefetch_programs(shared: &Shared, round: u64) {
+    Lookup(shared.mysql.stored_programs.entry(round, "", &[])).result(shared).await;
+}
+
+/// Runs the lookup for a drain that is about to begin.
+pub(crate) async fn prefetch_for_drain(shared: &Shared) {
+    if let (started, listed @ Programs::Listed(_)) = (Instant::now(), Programs::fetch(shared).await) {
+        *lock(&shared.mysql.prefetched_programs) = Some((started, listed));
     }
 }
 

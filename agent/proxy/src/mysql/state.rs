@@ -50,8 +50,8 @@ impl Identity {
 }
 
 impl Mysql {
-    pub(super) async fn read_state(&self, connection: &mut Connection<'_>, round: u64) -> Result<State> {
-        let (ledger, idle_since) = (&self.tracker.ledger, Instant::now());
+    pub(super) async fn read_state(&self, connection: &mut Connection<'_>, round: u64, idle_since: Instant) -> Result<State> {
+        let ledger = &self.tracker.ledger;
         let identity = Identity::read(connection).await?;
         let knows_database =
             ledger.context.database.as_ref().is_some_and(|known| known.eq_ignore_ascii_case(identity.database.as_bytes()));
@@ -63,7 +63,9 @@ impl Mysql {
         let catalog = cached.get_or_try_init(|| variables::Catalog::read(connection)).await?;
         let names = catalog.names_to_move(connection, &ledger.assigned_variables).await?;
         let system_variables = variables::read(connection, names).await?;
-        let names = variables::user_variable_names(&self.shared, connection, self.greeting.connection_id(), idle_since).await?;
+        let names =
+            variables::user_variable_names(&self.shared, connection, self.member, self.greeting.connection_id(), idle_since)
+                .await?;
         // Non-ASCII names are UTF-8 and would mean other variables in another client character set, so refuse to move.
         let is_utf8 = "SELECT @@character_set_client LIKE 'utf8%' LIMIT 1";
         if !names.concat().is_ascii() && connection.query_number(is_utf8).await? != Some(1) {

@@ -17,7 +17,7 @@ use super::reply::{PEEK_LEN, Packet, Reply, Status};
 use super::wire::command::*;
 use super::wire::{self, HEADER_LEN};
 use crate::error::Cause;
-use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, forward};
+use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, forward, is_begin};
 
 /// The byte range of the ID in a command, or in the reply to a prepare.
 const ID_RANGE: std::ops::Range<usize> = 1..5;
@@ -105,6 +105,17 @@ impl MysqlTracker {
 
     pub(super) fn session_move_blocker(&self) -> Option<Cause> {
         if self.has_changed_user { Some(Cause::Login) } else { self.ledger.session_move_blocker() }
+    }
+
+    pub(super) fn begins_transaction(&self, payload: &[u8]) -> bool {
+        let is_implicit = !self.status.contains(StatusFlags::SERVER_STATUS_AUTOCOMMIT);
+        match payload {
+            [COM_QUERY, sql @ ..] => {
+                is_begin(sql) || (is_implicit && !sql.get(..4).is_some_and(|verb| verb.eq_ignore_ascii_case(b"set ")))
+            }
+            [COM_STMT_EXECUTE | COM_STMT_BULK_EXECUTE, ..] => is_implicit,
+            _ => false,
+        }
     }
 
     /// Starts the command at the front of `input`. Returns false if it has to wait.

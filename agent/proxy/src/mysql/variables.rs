@@ -1,8 +1,10 @@
 //! Finds a session's system and user variables, and reads their values as SQL literals.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use mysql_common::constants::{ColumnFlags, ColumnType};
+use regent_core::MemberId;
 use regent_proxyapi::{USER_VARIABLES, UserVariables};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -10,7 +12,7 @@ use tokio::time::Instant;
 use super::connection::{Connection, quote, text};
 use crate::agents::REQUEST_TIMEOUT;
 use crate::error::{Cause, Error, Result};
-use crate::shared::Shared;
+use crate::shared::{Shared, lock};
 
 /// Variables that are copied even if they equal the global value, which may differ or not exist on the next server.
 const ALWAYS_COPIED: &[&str] = &[
@@ -35,8 +37,8 @@ const USER_VARIABLES_MAX: usize = 1000;
 /// A variable as SQL, with its `@` or `@@`, and its value as a literal.
 pub(super) type Assignment = (String, String);
 
-/// The agent's last list of user variables, and when it was requested. Sessions that wait together share one request.
-pub(super) type NameCache = Mutex<Option<(Instant, UserVariables)>>;
+/// Each agent's last list of user variables, and when it was requested. Sessions that wait together share one request.
+pub(super) type NameCache = std::sync::Mutex<BTreeMap<MemberId, Arc<Mutex<Option<(Instant, UserVariables)>>>>>;
 
 /// A server's system variables, listed once for many sessions. A list per session would take too long in a switchover.
 #[derive(Default)]
@@ -95,6 +97,7 @@ async fn list_names(connection: &mut Connection<'_>, table: &str) -> Result<BTre
 pub(super) async fn user_variable_names(
     shared: &Shared,
     connection: &mut Connection<'_>,
+    member: MemberId,
     id: u32,
     idle_since: Instant,
 ) -> Result<Vec<String>> {
@@ -103,17 +106,19 @@ pub(super) async fn user_variable_names(
         let rows = connection.query(sql).await?.rows;
         rows.iter().flatten().map(|name| text(name).ok().map(str::to_owned)).collect()
     } else {
-        fetch_from_agent(shared, id, idle_since).await
+        fetch_from_agent(shared, member, id, idle_since).await
     };
     let names = names.filter(|names| names.len() <= USER_VARIABLES_MAX).ok_or(Error::Unmovable(Cause::UnknownState))?;
     Ok(names.iter().map(|name| format!("@{}", quote(name))).collect())
 }
 
 /// Asks the agent for the session's user variable names, because MySQL lists them only for privileged accounts.
-async fn fetch_from_agent(shared: &Shared, id: u32, idle_since: Instant) -> Option<Vec<String>> {
-    let mut cached = shared.mysql.user_variables.lock().await;
-    if cached.as_ref().is_none_or(|(requested, _)| *requested <= idle_since) {
-        let (agent, requested) = (shared.route().primary_agent?, Instant::now());
+async fn fetch_from_agent(shared: &Shared, member: MemberId, id: u32, idle_since: Instant) -> Option<Vec<String>> {
+    let (cache, began) = (Arc::clone(lock(&shared.mysql.user_variables).entry(member).or_default()), Instant::now());
+    let mut cached = cache.lock().await;
+    // Any list since the session's last request will do, unless that lookup failed.
+    if cached.as_ref().is_none_or(|(requested, listed)| *requested <= if listed.is_empty() { began } else { idle_since }) {
+        let (agent, requested) = (shared.route().agents.remove(&member)?, Instant::now());
         let listed = Box::pin(shared.agents.call(&agent, USER_VARIABLES, &serde_json::Map::new(), REQUEST_TIMEOUT)).await;
         let listed =
             listed.inspect_err(|error| tracing::warn!(agent, error = format!("{error:#}"), "Cannot list user variables"));

@@ -78,9 +78,7 @@ impl Batch {
     }
 
     pub(super) fn prepare(&mut self, name: &[u8], sql: &[u8], types: &[u32]) {
-        let (count, types): (_, Vec<_>) =
-            ((types.len() as u16).to_be_bytes(), types.iter().flat_map(|oid| oid.to_be_bytes()).collect());
-        wire::write(request::PARSE, &[name, b"\0", sql, b"\0", &count, &types], &mut self.requests);
+        wire::write_parse(name, sql, types, &mut self.requests);
     }
 
     pub(super) fn describe(&mut self, name: &[u8]) {

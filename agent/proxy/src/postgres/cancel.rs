@@ -9,10 +9,11 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::startup;
+use crate::attachment::CONNECT_TIMEOUT;
 use crate::error::{Error, Result};
 use crate::peer::{Peer, Side};
-use crate::shared::{CONNECT_TIMEOUT, Shared, lock};
-use crate::topology::Target;
+use crate::route::Target;
+use crate::shared::{Shared, lock};
 
 const CANCEL_REQUEST: [u8; 4] = 80_877_102_u32.to_be_bytes();
 /// How long a cancel request waits after the proxy releases a query that it held during a switchover. The query must reach the

@@ -1,8 +1,12 @@
 //! Finds how a database's functions and expressions can affect session state.
 
+use std::sync::LazyLock;
+
+use regex::bytes::Regex;
+
 use super::batch::{Batch, Row, TRUE, columns};
-use super::custom_settings::SettingNames;
-use super::scan::Findings;
+use super::custom_settings::{Access, SettingNames};
+use super::scan::{Findings, pattern};
 use crate::error::Cause;
 
 /// Selects the user-defined functions that may affect session state. OIDs below 16384 are built in. The columns are the name, the
@@ -16,10 +20,12 @@ const FUNCTIONS_SQL: &str = "SELECT convert_to(proname, 'UTF8'), convert_to(body
 /// and `PREPARE`.
 const KEYWORDS: &[u8] = b"set|show|execute|lastval|currval|query_to_xml|ts_stat|ts_rewrite|u&";
 /// Selects everything besides function bodies that can name a setting, such as policies, defaults, triggers and rules.
+/// Deparsing locks the table, so an expression of a locked table comes as its parse tree.
 const EXPRESSIONS_SQL: &str = "SELECT convert_to(body, 'UTF8') FROM ( \
     SELECT format('current_setting(%L)', split_part(item, '=', 1)) FROM ( \
         SELECT unnest(setconfig) FROM pg_db_role_setting UNION SELECT unnest(proconfig) FROM pg_proc WHERE oid >= 16384) s (item) \
-    UNION SELECT pg_get_expr(tree, relation) FROM ( \
+    UNION SELECT CASE WHEN relation IN (SELECT l.relation FROM pg_locks l WHERE mode = 'AccessExclusiveLock') THEN tree::text \
+        ELSE pg_get_expr(tree, relation) END FROM ( \
         SELECT polqual, polrelid FROM pg_policy UNION ALL SELECT polwithcheck, polrelid FROM pg_policy \
         UNION ALL SELECT adbin, adrelid FROM pg_attrdef UNION ALL SELECT conbin, conrelid FROM pg_constraint \
         UNION ALL SELECT typdefaultbin, 0 FROM pg_type) e (tree, relation) WHERE tree::text ~ $1 \
@@ -29,6 +35,10 @@ const EXPRESSIONS_SQL: &str = "SELECT convert_to(body, 'UTF8') FROM ( \
         UNION ALL SELECT aggfinalfn FROM pg_aggregate) a (code) WHERE code::oid IN (2077, 2078, 3294)) found (body)";
 /// A call of `current_setting` or `set_config` in a parsed expression.
 const SETTING_CALL: &[u8] = b":funcid (2077|2078|3294) ";
+/// Such a call, with the bytes of its first argument after the length word, if that is a constant.
+static CALL_IN_TREE: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r":funcid \s (2077|2078|3294) \s (?: [^(]* \( \{CONST [^\[}]* \[ (?:\s-?\d+){4} ((?:\s\d+)+) \s \] )?")
+});
 const DOMAINS_SQL: &str = "SELECT FROM pg_type WHERE oid >= 16384 AND typtype = 'd' LIMIT 1";
 
 #[derive(Default)]
@@ -45,7 +55,7 @@ impl Catalog {
     pub(super) fn request() -> Result<Batch, Cause> {
         let mut batch = Batch::read_only()?;
         batch.pin_search_path()?;
-        // Deparsing a policy locks its table, so limit the wait for locks.
+        // Deparsing a view or trigger locks its tables, so limit the wait for locks.
         batch.command("SET LOCAL lock_timeout = 500")?;
         batch.command("SET LOCAL quote_all_identifiers = off")?;
         batch.command("SET LOCAL jit = off")?;
@@ -68,7 +78,7 @@ impl Catalog {
             catalog.dynamic_functions.extend(findings.names.has_computed().then(|| String::from_utf8_lossy(&name).into_owned()));
             catalog.add(&findings);
         }
-        expressions.iter().flatten().flatten().for_each(|text| catalog.add(&Findings::of(text, false).with_unknown_parameters()));
+        expressions.iter().flatten().flatten().for_each(|text| catalog.add(&scan_expression(text)));
         Ok(catalog)
     }
 
@@ -77,4 +87,22 @@ impl Catalog {
         self.changed_setting_groups |= findings.changed_setting_groups;
         self.catches_sequence_error |= findings.catches_sequence_error;
     }
+}
+
+fn scan_expression(text: &[u8]) -> Findings {
+    if !text.starts_with(b"{") {
+        return Findings::of(text, false).with_unknown_parameters();
+    }
+    let mut findings = Findings::default();
+    // The tree's other calls are not examined.
+    findings.names.has_hidden_writes = true;
+    for call in CALL_IN_TREE.captures_iter(text) {
+        let access = if &call[1] == b"2078" { Access::Write } else { Access::Read };
+        let bytes = call.get(2).and_then(|numbers| str::from_utf8(numbers.as_bytes()).ok());
+        match bytes.and_then(|bytes| bytes.split_whitespace().map(|byte| byte.parse().ok()).collect::<Option<Vec<u8>>>()) {
+            Some(name) if name.is_ascii() => findings.add(access, &name),
+            _ => findings.names.add_computed(access, b""),
+        }
+    }
+    findings
 }

@@ -1,6 +1,9 @@
 //! Records the effects of a session's requests on state that the server cannot list.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Buf as _;
 
@@ -8,6 +11,7 @@ use super::custom_settings::{Access, ReadableSettings, SettingNames};
 use super::parse_context::ParseContext;
 use super::scan::Findings;
 use crate::error::Cause;
+use crate::tracker::is_begin;
 
 const STATEMENTS_MAX: usize = 256;
 
@@ -17,15 +21,22 @@ pub(super) struct Ledger {
     pub(super) parse_context: ParseContext,
     pub(super) seeds_random: bool,
     pub(super) reads_sequence: bool,
+    /// Some session of this proxy has read a sequence's last value. PHP opens a session for each request, so a session's own
+    /// past tells too little.
+    pub(super) any_reads_sequence: Arc<AtomicBool>,
+    /// The last request has read a sequence's last value.
+    pub(super) has_just_read_sequence: bool,
     pub(super) catches_sequence_error: bool,
     pub(super) has_moved: bool,
     readable_settings: Option<ReadableSettings>,
-    /// The prepared statements, by name, that access a setting each time they are bound. Other statements are not tracked here.
+    /// The prepared statements, by name, that access a setting, read a sequence or begin a transaction.
     statements: BTreeMap<Vec<u8>, Statement>,
 }
 
 #[derive(Default)]
-struct Statement {
+pub(super) struct Statement {
+    pub(super) reads_sequence: bool,
+    pub(super) is_begin: bool,
     parameters: BTreeSet<(u16, Access)>,
     changed_setting_groups: u8,
 }
@@ -42,6 +53,7 @@ impl Ledger {
 
     pub(super) fn query(&mut self, sql: &[u8], is_whole: bool) -> Result<(), Cause> {
         let findings = self.scan(sql, is_whole).with_unknown_parameters();
+        self.has_just_read_sequence = findings.reads_sequence;
         self.parse_context.on_execute(findings.changed_setting_groups);
         self.record(&findings)
     }
@@ -54,14 +66,17 @@ impl Ledger {
             self.parse_context.on_named_parse(sql, is_whole);
         }
         let mut findings = self.scan(sql, is_whole);
+        // These must leave room for the statements that access settings.
+        let guides_drain = self.statements.len() < STATEMENTS_MAX / 2 && (findings.reads_sequence || is_begin(sql));
         if self.statements.len() >= STATEMENTS_MAX {
             findings = findings.with_unknown_parameters();
             self.parse_context.on_prepare(b"", findings.changed_setting_groups);
-        } else if findings.changed_setting_groups != 0 || !findings.parameters.is_empty() {
+        } else if findings.changed_setting_groups != 0 || !findings.parameters.is_empty() || guides_drain {
             // Merge with any existing entry, because the server keeps the older statement if the name is taken.
             let statement = self.statements.entry(name.to_vec()).or_default();
             statement.parameters.append(&mut findings.parameters);
             statement.changed_setting_groups |= findings.changed_setting_groups;
+            (statement.reads_sequence, statement.is_begin) = (findings.reads_sequence, is_begin(sql));
         }
         self.record(&findings)
     }
@@ -73,7 +88,8 @@ impl Ledger {
                 return Err(Cause::ComputedSetting);
             }
         }
-        let Some(Statement { parameters, changed_setting_groups }) = self.statements.get(statement) else {
+        self.has_just_read_sequence = self.statement(statement).is_some_and(|statement| statement.reads_sequence);
+        let Some(Statement { parameters, changed_setting_groups, .. }) = self.statements.get(statement) else {
             self.parse_context.on_execute(0);
             return Ok(());
         };
@@ -98,6 +114,10 @@ impl Ledger {
         }
     }
 
+    pub(super) fn statement(&self, name: &[u8]) -> Option<&Statement> {
+        self.statements.get(name)
+    }
+
     pub(super) fn close(&mut self, statement: &[u8]) {
         self.statements.remove(statement);
     }
@@ -120,7 +140,9 @@ impl Ledger {
         }
         self.names.merge(&findings.names);
         self.seeds_random |= findings.seeds_random;
-        self.reads_sequence |= findings.reads_sequence;
+        if findings.reads_sequence && !std::mem::replace(&mut self.reads_sequence, true) {
+            self.any_reads_sequence.store(true, Relaxed);
+        }
         self.catches_sequence_error |= findings.catches_sequence_error;
         Ok(())
     }

@@ -31,7 +31,7 @@ pub(super) enum Credential {
 
 /// What a server sends between authentication and its first `ReadyForQuery`.
 #[derive(Default)]
-pub(super) struct StartupReply {
+pub(crate) struct StartupReply {
     pub(super) parameters: Parameters,
     pub(super) cancel_key: Vec<u8>,
 }

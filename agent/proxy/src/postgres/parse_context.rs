@@ -156,10 +156,17 @@ impl ParseContext {
         self.prepare_hashes.contains(&hash(prepare))
     }
 
+    /// Like [`Self::is_unchanged`] for a named statement, in the middle of a round. The server has not yet reported what the
+    /// round's functions have assigned.
+    pub(super) fn is_unchanged_now(&self, sql: &[u8], by_functions: u8, has_domains: bool) -> bool {
+        let unreported = if self.has_executed_in_round { (by_functions | self.assigned_by_prepared) & !UNREPORTED } else { 0 };
+        needed_groups(sql) & unreported == 0 && self.is_unchanged(sql, true, by_functions, has_domains)
+    }
+
     /// Whether `sql` would parse the same now. `by_functions` has the groups that functions may have assigned at any time.
     /// Without domains, parsing runs no user code, so the groups in [`PRIVILEGES`] normally do not matter.
     pub(super) fn is_unchanged(&self, sql: &[u8], is_named: bool, by_functions: u8, has_domains: bool) -> bool {
-        let changed = if is_named { self.changed_groups } else { self.changed_since_unnamed_parse };
+        let changed = self.assigned_in_round | if is_named { self.changed_groups } else { self.changed_since_unnamed_parse };
         let suspected = changed | (by_functions | self.assigned_by_prepared) & (UNREPORTED | self.needed_in_pipeline);
         let harmless = if has_domains { 0 } else { PRIVILEGES };
         // A known change of role always counts, because a domain could still be created.

@@ -65,6 +65,7 @@ static CATCHES_ERROR: LazyLock<Regex> =
 /// Matches if the preceding statement has advanced a sequence.
 static ADVANCES_SEQUENCE: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(?:insert\s+into|nextval)\b [^;]* (?:;[^;]*)? \z"));
 static UPDATE_TARGET: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\bupdate ~ [\w."]* \z"#));
+static DEALLOCATE: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A \s* deallocate \s+ (?:prepare \s+)? (WORD) [\s;]* \z"));
 static DOTTED_NAME: LazyLock<Regex> = LazyLock::new(|| pattern(r"WORD (?:\. WORD)+"));
 
 #[derive(Clone, Default)]
@@ -183,6 +184,11 @@ impl Findings {
         }
         self.names.has_hidden_writes |= is_truncated;
     }
+}
+
+/// The statement's name, if `sql` is a single `DEALLOCATE` as drivers write it.
+pub(super) fn deallocated_name(sql: &[u8]) -> Option<Vec<u8>> {
+    DEALLOCATE.is_match(sql).then(|| Some(DEALLOCATE.captures(sql)?[1].to_ascii_lowercase()))?
 }
 
 /// Finds everything that looks like the name of a custom setting.

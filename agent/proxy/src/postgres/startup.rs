@@ -6,9 +6,9 @@ use postgres_protocol::message::frontend;
 use super::wire::split_string;
 use crate::error::{Cause, Error, Result};
 use crate::peer::Peer;
+use crate::route::Target;
 use crate::shared::Shared;
 use crate::tls;
-use crate::topology::Target;
 
 /// PostgreSQL's own size limit for a startup packet, in bytes.
 const PACKET_MAX: usize = 10_004;

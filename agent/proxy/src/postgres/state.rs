@@ -5,6 +5,7 @@ use bytes::BytesMut;
 use super::batch::{Batch, OWN_STATEMENT, Replies, Row, TRUE, columns};
 use super::catalog::Catalog;
 use super::custom_settings::{Access, ReadableSettings};
+use super::deferred::PLACEHOLDER_SQL;
 use super::parse_context::PRIVILEGES;
 use super::wire::{HEADER_LEN, Parameters, SEQUENCE_VALUE_UNDEFINED, split_string};
 use super::{Postgres, PostgresTracker};
@@ -14,13 +15,15 @@ use crate::relay::Relay;
 
 /// Finds state that keeps a session from moving to a new primary, with one column for each of [`MOVE_BLOCKER_CAUSES`]. That
 /// includes a `PREPARE` in a multi-statement query: the server keeps the whole query, whose other statements must not run again.
+/// A semicolon in quotes does not count, unless a comment, a dollar quote or a backslash could hide their end.
 const MOVE_BLOCKERS_SQL: &str = "SELECT \
     EXISTS (SELECT FROM pg_catalog.pg_lock_status() WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid()), \
     EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass \
         AND refobjid = pg_catalog.pg_my_temp_schema()), \
     EXISTS (SELECT FROM pg_catalog.pg_listening_channels()), \
     EXISTS (SELECT FROM pg_catalog.pg_cursor() WHERE is_holdable), \
-    EXISTS (SELECT FROM pg_catalog.pg_prepared_statement() WHERE from_sql AND statement ~ ';[[:space:]]*[^[:space:]]')";
+    EXISTS (SELECT FROM pg_catalog.pg_prepared_statement() WHERE from_sql AND statement ~ ';[[:space:]]*[^[:space:]]' \
+        AND (statement ~ $$--|/[*]|[$][^0-9]|\\\\$$ OR statement !~ $$^([^';\"]|'[^']*'|\"[^\"]*\")*[;[:space:]]*\\Z$$))";
 const MOVE_BLOCKER_CAUSES: [Cause; 5] =
     [Cause::Lock, Cause::TemporaryTable, Cause::Listen, Cause::Cursor, Cause::PreparedStatement];
 
@@ -50,6 +53,9 @@ pub(super) struct Plan {
     custom_settings: Vec<Vec<u8>>,
     readable_settings: Option<ReadableSettings>,
     statements: Vec<Statement>,
+    /// See [`super::deferred`].
+    deferred: Vec<Statement>,
+    parse_hazards: (u8, bool),
     keeps_unnamed_statement: bool,
 }
 
@@ -66,11 +72,12 @@ struct Setting {
     is_explicit: bool,
 }
 
-struct Statement {
-    name: Vec<u8>,
-    sql: Vec<u8>,
-    from_sql: bool,
-    parameter_types: Vec<u32>,
+#[derive(Clone)]
+pub(super) struct Statement {
+    pub(super) name: Vec<u8>,
+    pub(super) sql: Vec<u8>,
+    pub(super) from_sql: bool,
+    pub(super) parameter_types: Vec<u32>,
 }
 
 impl Postgres {
@@ -133,24 +140,43 @@ impl Postgres {
             .iter()
             .any(|setting| setting.is_explicit && self.tracker.ledger.parse_context.has_missed_assignment(&setting.name));
         plan.keeps_unnamed_statement &= !has_missed_assignment;
-        if plan.statements.is_empty() {
-            return Ok(State { plan, settings, descriptions_hash: 0 });
-        }
-        if has_missed_assignment {
+        if has_missed_assignment && plan.has_statements() {
             return Err(Error::Unmovable(Cause::PreparedStatement));
         }
+        let mut described = self.describe(relay, &plan.statements).await?;
+        if described.is_none() {
+            plan.deferred.extend(plan.statements.extract_if(.., |statement| self.tracker.deferred.can_defer(statement)));
+            described = self.describe(relay, &plan.statements).await?;
+        }
+        Ok(State { plan, settings, descriptions_hash: described.ok_or(Error::Unmovable(Cause::PreparedStatement))? })
+    }
+
+    /// `None` if one of the statements is invalid between transactions.
+    async fn describe(&mut self, relay: &mut Relay, statements: &[Statement]) -> Result<Option<u64>> {
+        if statements.is_empty() {
+            return Ok(Some(0));
+        }
         let mut batch = Batch::read_only()?;
-        plan.statements.iter().for_each(|statement| batch.describe(&statement.name));
+        // Describing a statement locks its tables.
+        batch.command("SET LOCAL lock_timeout = 500")?;
+        statements.iter().for_each(|statement| batch.describe(&statement.name));
         match self.run(relay, batch).await {
-            Ok(Replies { descriptions_hash, .. }) => Ok(State { plan, settings, descriptions_hash }),
-            Err(Error::Rejected { .. }) => Err(Error::Unmovable(Cause::PreparedStatement)),
-            Err(error) => Err(error),
+            Err(Error::Rejected { .. }) => Ok(None),
+            replies => Ok(Some(replies?.descriptions_hash)),
         }
     }
 }
 
 impl Plan {
-    fn new(tracker: &PostgresTracker, catalog: &Catalog, declared: &[String], statements: Vec<Statement>) -> Result<Self, Cause> {
+    fn new(
+        tracker: &PostgresTracker,
+        catalog: &Catalog,
+        declared: &[String],
+        mut statements: Vec<Statement>,
+    ) -> Result<Self, Cause> {
+        let placeholders = statements.extract_if(.., |statement| statement.sql == PLACEHOLDER_SQL);
+        let deferred: Option<Vec<_>> = placeholders.map(|each| tracker.deferred.statements.get(&each.name).cloned()).collect();
+        let deferred = deferred.ok_or(Cause::PreparedStatement)?;
         let (ledger, mut names) = (&tracker.ledger, catalog.names.clone());
         names.merge(&ledger.names);
         declared.iter().for_each(|name| names.add(Access::Write, name.as_bytes()));
@@ -162,14 +188,19 @@ impl Plan {
         let by_functions = catalog.changed_setting_groups | if names.may_write_any() { PRIVILEGES } else { 0 };
         let is_unchanged =
             |sql: &[u8], is_named| ledger.parse_context.is_unchanged(sql, is_named, by_functions, catalog.has_domains);
-        for Statement { sql, from_sql, .. } in &statements {
+        for Statement { sql, from_sql, .. } in statements.iter().chain(&deferred) {
             if !is_unchanged(sql, true) || *from_sql && !ledger.parse_context.has_seen_prepare(sql) {
                 return Err(Cause::PreparedStatement);
             }
         }
         let unnamed = tracker.unnamed_statement().get(HEADER_LEN + 1..);
         let keeps_unnamed_statement = unnamed.is_some_and(|rest| is_unchanged(split_string(rest).0, false));
-        Ok(Self { custom_settings: names.known.into_iter().collect(), readable_settings, statements, keeps_unnamed_statement })
+        let (custom_settings, parse_hazards) = (names.known.into_iter().collect(), (by_functions, catalog.has_domains));
+        Ok(Self { custom_settings, readable_settings, statements, deferred, parse_hazards, keeps_unnamed_statement })
+    }
+
+    fn has_statements(&self) -> bool {
+        !self.statements.is_empty() || !self.deferred.is_empty()
     }
 }
 
@@ -185,10 +216,11 @@ impl State {
         if !restored.iter().flatten().eq(self.settings.iter().map(|setting| &setting.value)) {
             return Err(Cause::Setting.into());
         }
-        if !self.plan.statements.is_empty()
-            && self.statements_batch()?.run(server, parameters, discarded).await?.descriptions_hash != self.descriptions_hash
-        {
-            return Err(Cause::PreparedStatement.into());
+        if self.plan.has_statements() {
+            let described = self.statements_batch()?.run(server, parameters, discarded).await?.descriptions_hash;
+            if !self.plan.statements.is_empty() && described != self.descriptions_hash {
+                return Err(Cause::PreparedStatement.into());
+            }
         }
         let mut has_unnamed = self.plan.keeps_unnamed_statement;
         if has_unnamed {
@@ -201,6 +233,8 @@ impl State {
                 result => drop(result?),
             }
         }
+        tracker.deferred.statements = self.plan.deferred.iter().map(|each| (each.name.clone(), each.clone())).collect();
+        tracker.parse_hazards = self.plan.parse_hazards;
         tracker.on_moved(has_unnamed, self.plan.readable_settings.as_ref());
         Ok(())
     }
@@ -228,9 +262,18 @@ impl State {
                 batch.prepare(&statement.name, &statement.sql, &statement.parameter_types);
             }
         }
+        self.plan.deferred.iter().for_each(|statement| batch.prepare(&statement.name, PLACEHOLDER_SQL, &[]));
         self.plan.statements.iter().for_each(|statement| batch.describe(&statement.name));
         Ok(batch)
     }
+}
+
+/// Plans the queries of a restore, and changes nothing.
+pub(super) fn rehearsal() -> Result<Batch, Cause> {
+    let mut batch = Batch::read_only()?;
+    batch.query(SET_IF_DIFFERENT, &[b"transaction_read_only", b"on"])?;
+    batch.query(READ_SETTINGS_SQL, &[b"role"])?;
+    Ok(batch)
 }
 
 impl Setting {

@@ -1,25 +1,29 @@
-//! Tracks a PostgreSQL session without modifying its messages.
+//! Tracks a PostgreSQL session without modifying its messages. Only [`super::deferred`] adds any.
 //!
 //! The server answers each `Query`, `FunctionCall` and `Sync` with one `ReadyForQuery`. A session can move to a new primary only
 //! when all are answered, so overcounting is safe: it only prevents the move.
 
-use bytes::BytesMut;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::{Buf as _, BytesMut};
 use postgres_protocol::message::backend as reply;
 
 use super::custom_settings::{Access, ReadableSettings};
+use super::deferred::Deferred;
 use super::ledger::Ledger;
 use super::parse_context::group_of;
-use super::scan::{Findings, dotted_names};
+use super::scan::{Findings, deallocated_name, dotted_names};
 use super::startup::Startup;
-use super::wire::{HEADER_LEN, Parameters, SEQUENCE_VALUE_UNDEFINED, error_field, header, request, split_string, sqlstate};
+use super::wire::{
+    HEADER_LEN, Parameters, SEQUENCE_VALUE_UNDEFINED, error_field, header, request, split_string, sqlstate, statement_name,
+    used_statement,
+};
 use crate::error::Cause;
-use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, forward};
+use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, forward, is_begin};
 
 /// The proxy discards its copy of an unnamed statement above this size once the client has bound it. Drivers parse the unnamed
 /// statement again for each use.
 const UNNAMED_STATEMENT_BYTES_MAX: usize = 8 << 10;
-/// The server truncates statement names to this many bytes.
-const NAME_MAX: usize = 63;
 
 #[derive(Default)]
 pub struct PostgresTracker {
@@ -46,6 +50,13 @@ pub struct PostgresTracker {
     unconfirmed_parses: usize,
     /// Part of the running request may be committed even if it fails.
     may_have_committed: bool,
+    /// The last statement, apart from a driver's cleanup, was an `INSERT`.
+    has_inserted: bool,
+    /// The statement that the running query deallocates.
+    deallocating: Option<Vec<u8>>,
+    pub(super) deferred: Deferred,
+    /// What the last move knew of the database: the setting groups that its functions assign, and whether it has domains.
+    pub(super) parse_hazards: (u8, bool),
     pub(super) ledger: Ledger,
     pub(super) parameters: Parameters,
     pub(super) unmovable: Option<Cause>,
@@ -83,11 +94,49 @@ impl PostgresTracker {
     fn admits(&mut self, tag: u8, body: &[u8], gate: Gate) -> bool {
         let needs_no_reply =
             matches!(tag, request::COPY_DATA | request::COPY_DONE | request::COPY_FAIL | request::FLUSH | request::TERMINATE);
-        let is_follow_up = || Findings::of(body, false).reads_sequence;
+        let is_follow_up = gate == Gate::FinishTransaction && self.is_follow_up(tag, body);
         needs_no_reply
             || self.has_unsynced_messages
             || self.copy.active
-            || gate.admits(self.phase(), &mut self.follow_ups, is_follow_up)
+            || gate.admits(self.phase(), &mut self.follow_ups, || is_follow_up)
+    }
+
+    /// A driver may deallocate its `INSERT` before it asks for the new row's ID.
+    fn is_follow_up(&self, tag: u8, body: &[u8]) -> bool {
+        if let Some(name) = used_statement(tag, body) {
+            return self.ledger.statement(name).is_some_and(|statement| statement.reads_sequence);
+        }
+        let is_cleanup = tag == request::CLOSE || (tag == request::QUERY && deallocated_name(split_string(body).0).is_some());
+        (is_cleanup && self.expects_follow_up()) || Findings::of(body, false).reads_sequence
+    }
+
+    pub(super) fn begins_transaction(&self, input: &[u8]) -> bool {
+        match input {
+            [request::QUERY, _, _, _, _, sql @ ..] => is_begin(sql),
+            [request::PARSE, _, _, _, _, body @ ..] => is_begin(split_string(body).1),
+            [tag, _, _, _, _, body @ ..] => {
+                used_statement(*tag, body).and_then(|name| self.ledger.statement(name)).is_some_and(|used| used.is_begin)
+            }
+            _ => true,
+        }
+    }
+
+    /// Returns whether the request has to wait until its deferred statement is prepared.
+    fn prepare_deferred(&mut self, tag: u8, body: &[u8], output: &mut BytesMut) -> Result<bool, Cause> {
+        let Some((name, statement)) = used_statement(tag, body).and_then(|name| Some((name, self.deferred.needed_for(name)?)))
+        else {
+            return Ok(false);
+        };
+        // An earlier request may still change a setting, or deallocate the statement.
+        if self.unanswered_requests == 0 && !self.deferred.is_preparing() {
+            let (by_functions, has_domains) = self.parse_hazards;
+            if !self.ledger.parse_context.is_unchanged_now(&statement.sql, by_functions, has_domains) {
+                return Err(Cause::PreparedStatement);
+            }
+            self.deferred.prepare(name, output);
+            self.has_unsynced_messages = true;
+        }
+        Ok(true)
     }
 
     fn count_request(&mut self, tag: u8) -> Result<(), Cause> {
@@ -123,6 +172,7 @@ impl PostgresTracker {
         match tag {
             request::QUERY => {
                 self.unnamed_parse = Vec::new();
+                self.deallocating = deallocated_name(split_string(body).0).filter(|_| self.phase() != Phase::Busy);
                 self.ledger.query(body.strip_suffix(b"\0").unwrap_or(body), is_whole)?;
             }
             request::PARSE => self.inspect_parse(message, is_whole)?,
@@ -184,6 +234,7 @@ impl PostgresTracker {
             reply::COPY_IN_RESPONSE_TAG if !self.copy.sent_early => {
                 let ignored = std::mem::take(&mut self.copy.syncs_since_execute);
                 self.unanswered_requests = self.unanswered_requests.saturating_sub(ignored);
+                self.deferred.on_ignored_syncs(ignored);
                 self.has_unsynced_messages |= ignored > 0;
                 self.copy.active = true;
             }
@@ -195,15 +246,24 @@ impl PostgresTracker {
                 self.parameters.record(body)?;
                 self.ledger.parse_context.mark_changed(group_of(split_string(body).0));
             }
-            reply::COMMAND_COMPLETE_TAG => match body {
-                b"LOAD\0" => self.unmovable = Some(Cause::Setting),
-                b"DISCARD ALL\0" | b"DEALLOCATE ALL\0" => self.ledger.parse_context.on_deallocate_all(),
-                b"COMMIT\0" | b"CALL\0" | b"DO\0" | b"PREPARE TRANSACTION\0" => self.may_have_committed = true,
-                _ => {}
-            },
+            reply::COMMAND_COMPLETE_TAG => self.on_command_complete(body),
             _ => {}
         }
         Ok(())
+    }
+
+    fn on_command_complete(&mut self, command: &[u8]) {
+        match command {
+            b"DEALLOCATE\0" => return self.deallocating.take().iter().for_each(|name| self.deferred.forget(name)),
+            b"LOAD\0" => self.unmovable = Some(Cause::Setting),
+            b"DISCARD ALL\0" | b"DEALLOCATE ALL\0" => {
+                self.ledger.parse_context.on_deallocate_all();
+                self.deferred.forget_all();
+            }
+            b"COMMIT\0" | b"CALL\0" | b"DO\0" | b"PREPARE TRANSACTION\0" => self.may_have_committed = true,
+            _ => {}
+        }
+        self.has_inserted = command.starts_with(b"INSERT");
     }
 
     fn on_ready(&mut self, in_transaction: bool) {
@@ -211,7 +271,7 @@ impl PostgresTracker {
             Some(left) => self.unanswered_requests = left,
             None => self.unmovable = Some(Cause::UnknownState),
         }
-        (self.in_transaction, self.may_have_committed) = (in_transaction, false);
+        (self.in_transaction, self.may_have_committed, self.deallocating) = (in_transaction, false, None);
         if self.unanswered_requests == 0 && !self.has_unsynced_messages {
             self.copy = CopyIn::default();
             self.ledger.parse_context.end_round(in_transaction);
@@ -230,10 +290,14 @@ impl Tracker for PostgresTracker {
                 let Some(head) = input.get(..if tag == request::COPY_DATA { HEADER_LEN } else { size.min(HEAD_MAX) }) else {
                     break;
                 };
-                if !self.admits(tag, &head[HEADER_LEN..], gate) {
+                let body = &head[HEADER_LEN..];
+                if !self.admits(tag, body, gate) || self.prepare_deferred(tag, body, output).inspect_err(|_| self.on_refused())? {
                     break;
                 }
                 self.inspect_request(tag, head, head.len() == size).inspect_err(|_| self.on_refused())?;
+                if !self.copy.active {
+                    self.deferred.on_request(tag, body);
+                }
                 self.count_request(tag)?;
                 self.has_executed = self.has_unsynced_messages && (self.has_executed || tag == request::EXECUTE);
                 self.request_bytes_left = size;
@@ -256,9 +320,15 @@ impl Tracker for PostgresTracker {
                     reply::READY_FOR_QUERY_TAG
                         | reply::PARAMETER_STATUS_TAG
                         | reply::COMMAND_COMPLETE_TAG
+                        | reply::ROW_DESCRIPTION_TAG
+                        | reply::PARAMETER_DESCRIPTION_TAG
                         | reply::ERROR_RESPONSE_TAG
                 );
                 let Some(body) = input.get(HEADER_LEN..if needs_body { size.min(HEAD_MAX) } else { HEADER_LEN }) else { break };
+                if self.deferred.on_reply(tag, body).inspect_err(|_| self.on_refused())? {
+                    input.advance(Some(size).filter(|size| *size <= input.len()).ok_or(Cause::Protocol)?);
+                    continue;
+                }
                 self.inspect_reply(tag, body)?;
                 self.reply_bytes_left = size;
             }
@@ -283,13 +353,9 @@ impl Tracker for PostgresTracker {
     }
 
     fn expects_follow_up(&self) -> bool {
-        self.ledger.reads_sequence
+        (self.ledger.reads_sequence && !self.ledger.has_just_read_sequence)
+            || (self.has_inserted && self.ledger.any_reads_sequence.load(Relaxed))
     }
-}
-
-fn statement_name(bytes: &[u8]) -> (&[u8], &[u8]) {
-    let (name, rest) = split_string(bytes);
-    (&name[..name.len().min(NAME_MAX)], rest)
 }
 
 fn lacks_sequence_value(error: &[u8]) -> bool {

@@ -13,6 +13,8 @@ use crate::peer::Peer;
 pub(super) const HEADER_LEN: usize = 5;
 /// PostgreSQL's own size limit for a message, in bytes.
 const MESSAGE_MAX: usize = 1 << 30;
+/// The server truncates statement names to this many bytes.
+const NAME_MAX: usize = 63;
 const PARAMETERS_MAX: usize = 256;
 /// The SQLSTATE with which `currval` and `lastval` fail if the session has no sequence value yet.
 pub(super) const SEQUENCE_VALUE_UNDEFINED: u16 = 55000;
@@ -54,6 +56,20 @@ pub(super) fn split_string(bytes: &[u8]) -> (&[u8], &[u8]) {
     bytes.iter().position(|byte| *byte == 0).map_or((bytes, &[]), |end| (&bytes[..end], &bytes[end + 1..]))
 }
 
+pub(super) fn statement_name(bytes: &[u8]) -> (&[u8], &[u8]) {
+    let (name, rest) = split_string(bytes);
+    (&name[..name.len().min(NAME_MAX)], rest)
+}
+
+/// The statement that a `Bind` or `Describe` names.
+pub(super) fn used_statement(tag: u8, body: &[u8]) -> Option<&[u8]> {
+    match (tag, body) {
+        (request::BIND, _) => Some(statement_name(split_string(body).1).0),
+        (request::DESCRIBE, [b'S', name @ ..]) => Some(statement_name(name).0),
+        _ => None,
+    }
+}
+
 pub(super) fn error_field(body: &[u8], kind: u8) -> &[u8] {
     body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(&[kind])).unwrap_or_default()
 }
@@ -67,6 +83,11 @@ pub(super) fn write(tag: u8, parts: &[&[u8]], output: &mut BytesMut) {
     output.put_u8(tag);
     output.put_u32(parts.iter().map(|part| part.len() as u32).sum::<u32>() + 4);
     parts.iter().for_each(|part| output.put_slice(part));
+}
+
+pub(super) fn write_parse(name: &[u8], sql: &[u8], types: &[u32], output: &mut BytesMut) {
+    let oids: Vec<_> = types.iter().flat_map(|oid| oid.to_be_bytes()).collect();
+    write(request::PARSE, &[name, b"\0", sql, b"\0", &(types.len() as u16).to_be_bytes(), &oids], output);
 }
 
 pub(super) fn write_fatal(sqlstate: &str, message: &str, output: &mut BytesMut) {

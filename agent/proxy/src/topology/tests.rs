@@ -1,4 +1,5 @@
-use regent_core::MemberId;
+use regent_core::Epoch;
+use regent_proxyapi::maintenance::Replica;
 use regent_proxyapi::{Primary, Version};
 
 use super::*;
@@ -28,7 +29,7 @@ fn view(member: u64, epoch: u64, sequence: u64) -> View {
 fn draining(now: Instant) -> Topology {
     let mut topology = Topology::default();
     let drain = Some(regent_proxyapi::Drain { id: 7, budget_ms: 2000 });
-    assert!(matches!(topology.observe(now, "a", View { drain, ..view(1, 1, 2) })[..], [Task::Drain(_)]));
+    assert!(matches!(topology.observe(now, "a", View { drain, ..view(1, 1, 2) })[..], [Task::Drain(..)]));
     topology.observe(now, "b", view(2, 1, 1));
     assert_eq!(topology.route(now).target, None);
     topology
@@ -72,4 +73,16 @@ fn sessions_survive_a_primary_change_only_without_data_loss() {
         [None, Some(true), Some(false)]
     );
     assert_eq!(route(Some(1)).is_lossless_since((0, Epoch(4))), Some(false));
+}
+
+#[test]
+fn readers_leave_a_replica_at_the_lag_limit_and_return_at_half_of_it() {
+    let (now, mut topology) = (Instant::now(), Topology::new(&[], Some(Duration::from_secs(10))));
+    let servers = [9, 10, 5, 4].map(|lag_s| {
+        let mut replica = FullView::from(view(2, 1, 1));
+        replica.replica = Some(Replica::new("db2".to_owned(), Trust::NoTls, lag_s));
+        topology.observe(now, "b", replica);
+        topology.route(now).for_reader(&BTreeMap::new(), &[]).unwrap().address.clone()
+    });
+    assert_eq!(servers, ["db2", "db1", "db1", "db2"]);
 }
