@@ -6,7 +6,7 @@ use std::time::Duration;
 use regent_client::Method;
 use regent_core::requests::{ChangePrimary, Recover, Reinitialize};
 use regent_core::state::{HistoryEntry, Outcome, PromotionReason};
-use regent_core::switchover::Options;
+use regent_core::switchover::{Options, Policy};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, MemberId, Reason};
 use serde_json::{Value, json};
@@ -54,6 +54,9 @@ pub(crate) async fn switchover(client: &Client, args: &SwitchoverArgs, output: O
     options.keep_sessions = args.keep_sessions;
     options.drain_timeout_ms = args.drain_timeout.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
     options.warm_timeout_s = args.warm_timeout.map(|time| time.as_secs());
+    if Policy::default().for_request(options, false).is_err() {
+        return Err(Failure::Usage("--drain-timeout takes 500ms to 20s, and --warm-timeout at most 1h".to_owned()));
+    }
     let mut body = switchover_body(&args.change, args.change.dry_run);
     json!(options).as_object().into_iter().flatten().for_each(|(name, value)| body[name] = value.clone());
     // These are query parameters, because older agents ignore unknown parameters but reject unknown body fields.
@@ -230,7 +233,9 @@ async fn promote(
     if args.dry_run {
         let plan = send_when_ready(client, (action, path), body, &before, args.wait).await?;
         let message = plan["message"].as_str().map_or_else(|| plan.to_string(), str::to_owned);
-        return crate::print(output, &plan, || format!("{message}{}", crate::proxies::describe(&plan)));
+        crate::print(output, &plan, || format!("{message}{}", crate::proxies::describe(&plan)))?;
+        let refusal = Failure::Refused(Reason::SessionsWouldClose.tag("the switchover would be aborted"));
+        return if plan["would_abort"] == true { Err(refusal) } else { Ok(()) };
     }
     let from = before.primary.map_or_else(|| "nobody".to_owned(), |primary| name(&before, primary));
     let to = args.to.as_deref().unwrap_or("the best candidate");

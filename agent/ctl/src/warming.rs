@@ -24,7 +24,7 @@ fn row(member: &Value) -> [String; 5] {
         (Some(reason), _) => reason.to_owned(),
         (_, Some(percent)) => format!("warming ({percent} %)"),
         _ if member["error"].is_string() => "failed".to_owned(),
-        _ if age.is_none() => "cold".to_owned(),
+        _ if age.is_none() => "pending".to_owned(),
         _ => if skipped.is_empty() { "warm" } else { "partly warm" }.to_owned(),
     };
     let message = match member["error"].as_str() {

@@ -23,6 +23,8 @@ const PROXIES_MAX: usize = 1000;
 const NAME_MAX: usize = 253;
 /// A proxy stays registered for this long between two watches.
 const REGISTRATION_GRACE: Duration = Duration::from_secs(1);
+/// How long a silent proxy is reported. It outlasts the retries of a rolling restart.
+const SILENCE_MAX: Duration = Duration::from_secs(300);
 
 pub(crate) struct Proxies {
     view: watch::Sender<FullView>,
@@ -41,6 +43,8 @@ struct Proxy {
     knows_steps: bool,
     /// Set while no watch is open.
     expires: Option<Instant>,
+    /// Its last watch was answered. A proxy that exits closes its connection first, but a frozen or cut-off one does not.
+    was_answered: bool,
     /// Its answers to the running requests, by their IDs.
     reports: BTreeMap<u64, Report>,
 }
@@ -90,7 +94,24 @@ impl Proxies {
     }
 
     pub(crate) fn any(&self) -> bool {
-        self.registry.borrow().values().any(|proxy| proxy.is_registered(Instant::now()))
+        self.registry.borrow().values().any(|proxy| proxy.is_registered(Instant::now()) || proxy.is_silent(Instant::now()))
+    }
+
+    /// Adds the proxies that have stopped watching but may still have sessions. Nothing waits for them. A proxy that has restarted
+    /// has the same name.
+    fn with_silent(&self, mut proxies: Vec<ProxySessions>) -> Vec<ProxySessions> {
+        for proxy in self.registry.borrow().values().filter(|proxy| proxy.is_silent(Instant::now())) {
+            if proxies.iter().all(|listed| listed.name != proxy.name) {
+                proxies.push(ProxySessions {
+                    name: proxy.name.clone(),
+                    answered: false,
+                    sessions: 0,
+                    unmovable: 0,
+                    listed: Vec::new(),
+                });
+            }
+        }
+        proxies
     }
 
     /// Waits until every proxy has reported the ID that is `expected` of it or is gone, but at most for `limit`.
@@ -129,6 +150,7 @@ impl Proxies {
             });
         });
         drop(timeout(WATCH_TIMEOUT, self.view.subscribe().wait_for(|view| Some(view.version) != watch.seen)).await);
+        self.update(watch.proxy, |proxy| proxy.was_answered = true);
         Ok(self.view.borrow().clone())
     }
 
@@ -138,6 +160,7 @@ impl Proxies {
             let stalled_id = if let Some((_, Step::Hold { stalled_id })) = view.step { stalled_id } else { None };
             [view.drain.map(|drain| drain.id), view.survey, view.tally, view.step.map(|(id, _)| id), stalled_id]
         };
+        report.listed.sort_by_key(|session| session.id);
         report.listed.truncate(LISTED_MAX);
         self.update(report.proxy, |proxy| {
             proxy.reports.insert(report.id, report);
@@ -154,7 +177,7 @@ impl Proxies {
 fn register(registry: &mut BTreeMap<u64, Proxy>, watch: &Watch, knows_steps: bool) -> bool {
     if !registry.contains_key(&watch.proxy) {
         let now = Instant::now();
-        registry.retain(|_, proxy| proxy.is_registered(now));
+        registry.retain(|_, proxy| proxy.is_registered(now) || proxy.is_silent(now));
         if registry.len() >= PROXIES_MAX {
             return false;
         }
@@ -164,11 +187,15 @@ fn register(registry: &mut BTreeMap<u64, Proxy>, watch: &Watch, knows_steps: boo
     (proxy.address, proxy.clients) = (watch.address, watch.clients.clone());
     proxy.knows_steps = knows_steps;
     proxy.open_watches += 1;
-    proxy.expires = None;
+    (proxy.expires, proxy.was_answered) = (None, false);
     true
 }
 
 impl Proxy {
+    fn is_silent(&self, now: Instant) -> bool {
+        self.was_answered && self.expires.is_some_and(|expires| (expires..expires + SILENCE_MAX).contains(&now))
+    }
+
     fn is_registered(&self, now: Instant) -> bool {
         self.expires.is_none_or(|expires| now < expires)
     }

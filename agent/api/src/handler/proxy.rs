@@ -71,6 +71,9 @@ impl Handler {
         let mut plan = self.backend.run_switchover(action, options).await?;
         let Some(proxies) = &self.proxies else { return Ok(plan) };
         let surveyed = proxies.backend.survey_for(options).await;
+        if plan["keep_sessions"] == true && surveyed.iter().any(|proxy| !proxy.answered || proxy.unmovable > 0) {
+            (plan["would_abort"], plan["message"]) = (json!(true), json!("would abort, to keep these sessions"));
+        }
         if !surveyed.is_empty() {
             plan["proxies"] = json!(surveyed);
         }

@@ -35,7 +35,7 @@ impl Proxies {
         let (_turn, id) = (self.survey_turn.lock().await, random::number());
         self.publish(|view| (view.survey, view.survey_budget_ms) = (Some(id), Some(millis(budget))));
         let _end = OnDrop(|| self.publish(|view| view.survey = None));
-        self.collect_reports(|_| Some(id), budget + IDLE_SESSIONS_TIMEOUT + ROUND_TRIP).await
+        self.with_silent(self.collect_reports(|_| Some(id), budget + IDLE_SESSIONS_TIMEOUT + ROUND_TRIP).await)
     }
 
     /// Asks which sessions were closed since the last switchover began.
@@ -44,7 +44,7 @@ impl Proxies {
         let mut id = random::number();
         self.publish(|view| id = *view.tally.get_or_insert(id));
         let _end = OnDrop(|| self.publish(|view| view.tally = view.tally.filter(|running| *running != id)));
-        self.collect_reports(|proxy| proxy.knows_steps.then_some(id), TALLY_TIMEOUT + ROUND_TRIP).await
+        self.with_silent(self.collect_reports(|proxy| proxy.knows_steps.then_some(id), TALLY_TIMEOUT + ROUND_TRIP).await)
     }
 
     /// Idle sessions stay parked until the result is dropped.
@@ -93,7 +93,7 @@ impl Proxies {
             self.early_drain.send_modify(|early| *early = if let Some(EarlyDrain::Running) = early { next } else { *early })
         };
         let _unless_complete = OnDrop(|| finish(None));
-        let refusal = judge(&self.drain(budget).await);
+        let refusal = judge(&self.with_silent(self.drain(budget).await));
         finish(refusal.is_none().then(|| EarlyDrain::Complete { expires: Instant::now() + DEMOTION_WAIT }));
         refusal
     }

@@ -90,7 +90,8 @@ impl AgentBackend {
             {
                 return Err(ActError::Conflict(refusal));
             }
-            return Ok(json!({ "dry_run": true, "message": format!("would hand over to {target}"), "epoch": epoch }));
+            let message = format!("would hand over to {target}");
+            return Ok(json!({ "dry_run": true, "message": message, "epoch": epoch, "keep_sessions": policy.keep_sessions }));
         }
         if !cutover {
             Box::pin(self.prepare(to, force, policy, options.progress)).await?;
