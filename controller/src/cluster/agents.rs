@@ -7,6 +7,7 @@ use regent_client::{Connection, Method, Reply, Request, StatusCode};
 use regent_core::backup::{BackupStatus, RestoreStatus};
 use regent_core::replies::ErrorReply;
 use regent_core::serving::Serving;
+use regent_core::switchover::DRAIN_TIMEOUT_MAX;
 use regent_core::view::ClusterView;
 use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
@@ -124,8 +125,8 @@ pub async fn post(
     body: &Value,
     tokens: impl IntoIterator<Item = String>,
 ) -> Result<Value, AgentError> {
-    send_json((host, port), trust, Request { method: Method::POST, path, token: None, body: Some(body) }, tokens, CHANGE_TIMEOUT)
-        .await
+    let limit = CHANGE_TIMEOUT + if path.starts_with("/switchover") { 2 * DRAIN_TIMEOUT_MAX } else { Duration::ZERO };
+    send_json((host, port), trust, Request { method: Method::POST, path, token: None, body: Some(body) }, tokens, limit).await
 }
 
 async fn send_json(

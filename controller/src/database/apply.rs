@@ -9,6 +9,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, ResourceExt};
+use regent_core::Reason;
 use regent_core::backup::{RestoreAction, UpgradeStep};
 use regent_core::replies::PasswordChanged;
 use regent_core::requests;
@@ -36,6 +37,7 @@ use crate::names::{BadClusterName, ClusterName};
 
 /// An edited connection Secret takes effect within a minute.
 const MAX_REQUEUE: Duration = Duration::from_secs(50);
+const SWITCHOVER_PATH: &str = "/switchover?progress";
 const SUSPENDED_REQUEUE: Duration = Duration::from_secs(15);
 
 /// A failed reconcile. It is retried.
@@ -146,11 +148,22 @@ async fn run_steps(context: &StepContext<'_>, mut plan: Plan, now: &str) -> Resu
                 continue;
             }
         };
+        if matches!(error, StepError::Agent(AgentError::NotReady(_))) {
+            // An agent abandons the preparation of a switchover unless the request is repeated.
+            plan.again = plan.again.min(FAST_REQUEUE);
+        }
         tracing::warn!(%error, database = database.name_any(), namespace, "a step failed");
         match step {
             Step::HandOver { pod, .. } => plan = after_failed_switchover(plan, database, pod, &error),
             Step::BringBack { .. } => plan = plan.with_restore_error(error.status_message(), error.is_refusal()),
             Step::Upgrade { step: UpgradeStep::Begin, .. } => plan = plan.with_upgrade_error(error.status_message()),
+            // The next steps would stop the primary's pod, whose shutdown cannot wait.
+            Step::MakeWay { .. }
+                if [Reason::Preparing, Reason::SessionsWouldClose].iter().any(|reason| reason.is_in(&error.to_string())) =>
+            {
+                plan = plan.with_problem(&Problem::new("SwitchoverPending", format!("the rolling update waits: {error}")), now);
+                halted = true;
+            }
             Step::MakeWay { .. } | Step::Lower { .. } | Step::Mark { .. } | Step::Annotate { .. } => {}
             Step::AddProxyToken if database.spec.proxy.is_none() => {}
             Step::Grow { .. } => {
@@ -249,7 +262,7 @@ impl StepContext<'_> {
                     .map(drop)?;
             }
             Step::HandOver { pod, to } => {
-                self.agents.post(pod, "/switchover", &switchover_request(to.clone())).await.map(drop)?
+                self.agents.post(pod, SWITCHOVER_PATH, &switchover_request(to.clone())).await.map(drop)?
             }
             Step::BringBack { pod, to } => {
                 return Ok(self.agents.post(pod, "/restore", &json!(requests::Restore::from(to.clone()))).await?);
@@ -261,7 +274,7 @@ impl StepContext<'_> {
                     .map(drop)?;
             }
             Step::MakeWay { pod, to } => {
-                self.agents.post(pod, "/switchover", &switchover_request(Some(to.clone()))).await.map(drop)?
+                self.agents.post(pod, SWITCHOVER_PATH, &switchover_request(Some(to.clone()))).await.map(drop)?
             }
             Step::Renew { pod, account, told: credentials, keep_s } => {
                 self.rotate_password(pod, *account, credentials, *keep_s).await?

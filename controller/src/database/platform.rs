@@ -95,7 +95,9 @@ impl Platform<'_> {
         progress.has_certificate = progress.report(certificate).is_some();
         progress.is_held |= self.is_new() && !progress.has_certificate;
         Box::pin(self.prepare_logins(progress)).await;
-        pod::with_platform_fields(self.database, self.spec, self.live.template(), progress)
+        let mut desired = pod::with_platform_fields(self.database, self.spec, self.live.template(), progress);
+        super::proxy::set_max_lag(&mut desired, self.spec.proxy_reads.as_ref().map(|reads| reads.max_lag_seconds.unwrap_or(10)));
+        desired
     }
 
     /// Adapts the plan before it runs.

@@ -20,6 +20,9 @@ use crate::cluster::objects::{Kind, Object};
 /// Label with the Database's name. Proxies do not get the cluster's label, because it would add them to the members' Services and
 /// disruption budget.
 pub(super) const LABEL: &str = "regent.dev/proxy";
+/// Carries `spec.proxyReads` to the plan in memory, because the released `DatabaseSpec` cannot gain a field. It is not a valid
+/// annotation, so no stored object has it.
+const MAX_LAG_KEY: &str = "proxy reads";
 /// The kinds of the proxy's objects, in creation order. They are deleted in reverse, so the first exists as long as any other does.
 pub(super) const KINDS: [Kind; 4] = [Kind::NetworkPolicy, Kind::Service, Kind::PodDisruptionBudget, Kind::Deployment];
 
@@ -43,6 +46,17 @@ pub(super) fn name(database: &Database) -> String {
 /// The host for the connection Secrets. It comes from the status, which names the Service only if this Database owns it.
 pub(super) fn host(database: &Database) -> Option<&str> {
     database.spec.proxy.as_ref().and(database.status.as_ref()?.proxy.as_ref()).map(|proxy| proxy.host.as_str())
+}
+
+/// `None` leaves the read-only port closed.
+pub(super) fn set_max_lag(database: &mut Database, seconds: Option<i32>) {
+    if let Some(seconds) = seconds {
+        database.metadata.annotations.get_or_insert_default().insert(MAX_LAG_KEY.to_owned(), format!("{seconds}s"));
+    }
+}
+
+fn max_lag(database: &Database) -> Option<&String> {
+    database.metadata.annotations.as_ref()?.get(MAX_LAG_KEY)
 }
 
 /// The steps to take, and whether the proxy is in its desired state.

@@ -234,7 +234,8 @@ pub(super) fn blocked_reason(database: &Database, observed: &ObservedState) -> O
 }
 
 /// If the rollout is about to replace the primary, switches over to the lowest ordinal, which is replaced last. Otherwise each
-/// pod could become primary in turn and need another switchover.
+/// pod could become primary in turn and need another switchover. The lowest ordinal itself switches over to the
+/// highest, whose cache has had the most time to warm.
 pub(super) fn switchover_step(database: &Database, observed: &ObservedState, hash: &str, partition: i32) -> Option<Step> {
     let (set, view) = observed.set.as_ref().zip(observed.view.as_ref()).filter(|_| database.spec.running)?;
     let ordinal = |pod: &str| pod.strip_prefix(name(database))?.strip_prefix('-')?.parse::<i32>().ok();
@@ -242,8 +243,10 @@ pub(super) fn switchover_step(database: &Database, observed: &ObservedState, has
     let primary = ordinal(pod).filter(|primary| *primary >= partition)?;
     // Ignore a hash in an older controller's format: it differs even if the pods are unchanged.
     let template_changed = set.made_of.contains('/') && !template::same_pods(&set.made_of, hash);
-    let first = synced_pods(view).filter_map(|copy| Some((ordinal(copy)?, copy))).min().filter(|(first, _)| *first < primary);
-    let (_, to) = first.filter(|_| template_changed || !observed.renewed.contains(&primary))?;
+    let copies = || synced_pods(view).filter_map(|copy| Some((ordinal(copy)?, copy)));
+    let renewed = copies().filter(|(copy, _)| *copy > primary && !template_changed && observed.renewed.contains(copy)).max();
+    let target = copies().min().filter(|(first, _)| *first < primary).or(renewed);
+    let (_, to) = target.filter(|_| template_changed || !observed.renewed.contains(&primary))?;
     Some(Step::MakeWay { pod: pod.to_owned(), to: to.to_owned() })
 }
 

@@ -1,6 +1,7 @@
 //! Switchover requested by an annotation. The user needs permission to edit the `Database`, but no cluster credentials.
 
 use jiff::{SignedDuration, Timestamp};
+use regent_core::Reason;
 
 use super::kind::{Database, Switchover, SwitchoverWait};
 use super::observed::ObservedState;
@@ -76,7 +77,9 @@ pub(super) fn postponed_status(
     blocker: &str,
     now: Timestamp,
 ) -> Switchover {
-    let since = stored_wait(database, &request).and_then(|wait| wait.since.parse().ok()).unwrap_or(now);
+    // The preparation has its own deadlines.
+    let wait = stored_wait(database, &request).filter(|_| !Reason::Preparing.is_in(blocker));
+    let since = wait.and_then(|wait| wait.since.parse().ok()).unwrap_or(now);
     let waiting = Some(SwitchoverWait { primary, since: since.to_string(), blocker: blocker.to_owned() });
     Switchover { asked: request, says: format!("waiting, writes continue: {blocker}"), waiting, from: None }
 }

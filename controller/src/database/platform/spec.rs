@@ -45,9 +45,22 @@ pub(crate) struct PlatformSpec {
     /// Set to {} to publish the Secret NAME-site, with which a standby Database replicates from this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) site: Option<Site>,
+    /// Set to {} to add the read-only port 6002 to NAME-proxy. It needs `proxy`. A change replaces the proxies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) proxy_reads: Option<ProxyReads>,
     /// Set to true to keep the Database controller from changing anything. Failover continues, and the status stays current.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) suspend: bool,
+}
+
+/// The proxies' read-only port.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct ProxyReads {
+    /// Sessions leave a replica that lags by this much. Default: 10.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 3600))]
+    pub(super) max_lag_seconds: Option<i32>,
 }
 
 /// An account.

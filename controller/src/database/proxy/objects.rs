@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 
 use super::spec::ProxySpec;
-use super::{LABEL, name};
+use super::{LABEL, max_lag, name};
 use crate::cluster::objects::{Kind, Object};
 use crate::cluster::secrets::PROXY_TOKEN;
 use crate::cluster::trust::CA_CERT;
@@ -24,19 +24,25 @@ const PRE_STOP_SECONDS: u32 = 5;
 /// Covers `PRE_STOP_SECONDS` and the proxy's drain timeout of 30 s.
 const GRACE_SECONDS: u32 = 45;
 
+/// The name and number of each port for clients.
+fn client_ports(database: &Database) -> impl Iterator<Item = (&'static str, u16)> {
+    [("db", database.spec.engine.port())].into_iter().chain(max_lag(database).map(|_| ("read-only", names::READ_ROUTER_PORT)))
+}
+
 /// Admits the same clients as the members' policy.
 pub(super) fn network_policy(database: &Database) -> Object {
-    let ports = |port: u16| json!([{ "protocol": "TCP", "port": port }]);
-    let clients = json!({ "from": [{ "podSelector": {} }], "ports": ports(database.spec.engine.port()) });
-    let ingress = json!([clients, { "ports": ports(STATUS_PORT) }]);
+    let tcp = |port: u16| json!({ "protocol": "TCP", "port": port });
+    let ports: Value = client_ports(database).map(|(_, port)| tcp(port)).collect();
+    let ingress = json!([{ "from": [{ "podSelector": {} }], "ports": ports }, { "ports": [tcp(STATUS_PORT)] }]);
     let spec = json!({ "podSelector": selector(database), "policyTypes": ["Ingress"], "ingress": ingress });
     object(database, Kind::NetworkPolicy, &spec)
 }
 
 pub(super) fn service(database: &Database) -> Object {
+    let port = |(name, port)| json!({ "name": name, "port": port, "targetPort": name, "protocol": "TCP" });
     let spec = json!({
         "selector": selector(database)["matchLabels"],
-        "ports": [{ "name": "db", "port": database.spec.engine.port(), "targetPort": "db", "protocol": "TCP" }],
+        "ports": client_ports(database).map(port).collect::<Value>(),
         // Pin each client to one proxy, because a cancel request must reach its session's proxy. One day is Kubernetes' maximum.
         "sessionAffinity": "ClientIP",
         "sessionAffinityConfig": { "clientIP": { "timeoutSeconds": 86_400 } },
@@ -99,16 +105,14 @@ fn container(database: &Database, proxy: &ProxySpec, image: &str, is_ipv6: bool)
         let request = json!({ "path": path, "port": "status" });
         json!({ "httpGet": request, "periodSeconds": period, "timeoutSeconds": 5, "failureThreshold": 6 })
     };
+    let ports = client_ports(database).chain([("status", STATUS_PORT)]);
     let default = json!({ "requests": { "cpu": "100m", "memory": "64Mi" }, "limits": { "memory": "1Gi" } });
     json!({
         "name": "proxy",
         "image": image,
         "command": ["/regent", "proxy"],
         "args": arguments(database, proxy, is_ipv6),
-        "ports": [
-            { "name": "db", "containerPort": database.spec.engine.port() },
-            { "name": "status", "containerPort": STATUS_PORT },
-        ],
+        "ports": ports.map(|(name, port)| json!({ "name": name, "containerPort": port })).collect::<Value>(),
         "readinessProbe": probe("/readyz", 2),
         "livenessProbe": probe("/livez", 10),
         "lifecycle": { "preStop": { "sleep": { "seconds": PRE_STOP_SECONDS } } },
@@ -139,6 +143,9 @@ fn arguments(database: &Database, proxy: &ProxySpec, is_ipv6: bool) -> Vec<Strin
         Some(_) => vec![format!("--tls-cert={CREDENTIALS_DIR}/tls.crt"), format!("--tls-key={CREDENTIALS_DIR}/tls.key")],
         None => vec![format!("--tls-host={service},{}", hosts.join(","))],
     });
+    if let Some(lag) = max_lag(database) {
+        arguments.extend([format!("--read-only-listen={any_address}:{}", names::READ_ROUTER_PORT), format!("--max-lag={lag}")]);
+    }
     arguments.push("--log-format=json".to_owned());
     arguments.extend(proxy.custom_settings.iter().map(|setting| format!("--custom-setting={setting}")));
     arguments
