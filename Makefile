@@ -84,7 +84,10 @@ PROXY_BUILD = $(if $(REGENT_BIN),,build)
 
 maintenance-demo: ROUNDS = 100
 maintenance-demo: $(PROXY_BUILD) ## show 0 application errors through `regent proxy` in ROUNDS=100 switchovers and a rolling restart (root)
-	@$(PROXY_SUITE) test_maintenance.py $(ARGS)
+	@$(PROXY_SUITE) test_maintenance.py test_patterns.py $(ARGS)
+
+warming-bench: $(PROXY_BUILD) ## measure the throughput around a switchover and a crash, with cache warming on and off (root; 10 min)
+	@REGENT_BIN='$(or $(REGENT_BIN),target/release/regent)' REPORT='$(REPORT)' benches/warming/run.sh $(ENGINE) $(ARGS)
 
 proxy-bench: $(PROXY_BUILD) ## compare `regent proxy` with the router and PgBouncer in ROUNDS=5 of ROUND_SECONDS, and measure its memory (root; 2 min)
 	@$(PROXY_SUITE) test_benchmark.py $(ARGS)

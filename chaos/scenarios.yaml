@@ -632,6 +632,22 @@ rows:
     needs: [root, micromamba]
     seconds: 120
     run: ROUNDS=10 chaos/proxy/run.sh $ENGINE test_maintenance.py -s
+  - name: proxy/patterns
+    needs: [root, micromamba]
+    seconds: 50
+    run: chaos/proxy/run.sh $ENGINE test_patterns.py -s
+  - name: proxy/drain
+    needs: [root, micromamba]
+    seconds: 80
+    run: chaos/proxy/run.sh $ENGINE test_drain.py -s
+  - name: proxy/read-only
+    needs: [root, micromamba]
+    seconds: 90
+    run: chaos/proxy/run.sh $ENGINE test_read_only.py -s
+  - name: warming
+    needs: [root, micromamba]
+    seconds: 120
+    run: chaos/data/run.sh $ENGINE test_warming.py -s
   - name: proxy/benchmark
     needs: [root, micromamba]
     seconds: 60

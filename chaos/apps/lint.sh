@@ -5,13 +5,13 @@ cd "$(dirname "$0")"
 cache=$(./install.sh java python go lint)
 tools=$cache/lint
 
-shellcheck ./*.sh ../emulators/install.sh
+shellcheck ./*.sh ../emulators/install.sh ../../benches/warming/run.sh
 
 "$tools/venv/bin/ruff" format --quiet --no-cache --config lint/ruff.toml --diff python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference,transient}
 "$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference,transient}
 "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --python-executable "$cache/python/venv/bin/python" python
-for suite in ../{blackbox,compat,console,data,manual,pods,reference,transient} ../../benches/{backup,retention}; do
-  MYPYPATH=../blackbox:../compat:../data:../console "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' "$suite"
+for suite in ../{blackbox,compat,console,data,manual,pods,reference,transient} ../../benches/{backup,retention,warming}; do
+  MYPYPATH=../blackbox:../compat:../data:../console:../transient "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' "$suite"
 done
 drivers=("$cache"/python/venv/lib/python*/site-packages)
 PYTHONPATH=${drivers[0]} MYPYPATH=../blackbox:../data "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" \

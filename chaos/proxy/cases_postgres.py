@@ -7,7 +7,7 @@ import pytest
 from cases import MOVES, Stage, Steps, case, closes, moves, never_differs
 from cluster import Cluster
 from machine import PASSWORD
-from session import SET_TENANT, TENANT, Session
+from session import SET_TENANT, TENANT, Session, closed_for
 
 DATABASE = {
     "server_settings": {"max_connections": "200"},
@@ -88,6 +88,7 @@ moves("past_transaction_mode", ["BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY; C
 moves("discard_all", [SET_TENANT, "SET ROLE reader; LISTEN x", "DISCARD ALL"], f"SELECT {TENANT}, current_user", "", "app")
 moves("unlisten", ["LISTEN x", "UNLISTEN x"], "SELECT 1")
 moves("prepared/sql", ["PREPARE p (int) AS SELECT $1 + 1"], "EXECUTE p (1)", 2)
+moves("prepared/quoted_semicolon", ["PREPARE p AS SELECT ';x';"], "EXECUTE p", ";x")
 moves("prepared/deallocated", ["PREPARE p AS SELECT 1", "DEALLOCATE p"], "SELECT count(*) FROM pg_prepared_statements", 0)
 # In Shift JIS, the second byte of this character is a backslash.
 for encoding, text in {"LATIN1": "é", "SJIS": "表"}.items():
@@ -111,6 +112,7 @@ closes("setting/computed_in_a_function", "SELECT put('tenant')", dbname="compute
 closes("setting/dynamic_sql", "DO $$BEGIN EXECUTE format('SET app.%I = a', 'tenant'); END$$")
 closes("setting/load", "LOAD 'auto_explain'", user="postgres")
 closes("prepared_statement/multi_statement", "INSERT INTO log VALUES (3); PREPARE p AS SELECT 1", listed=False)
+closes("prepared_statement/quote_in_comment", "PREPARE p AS SELECT 1 /* ' */; SELECT 2 /* ' */")
 
 
 @case
@@ -213,3 +215,50 @@ def replication_runs_until_the_server_closes_it(stage: Stage) -> Steps:
     with pytest.raises(psycopg.errors.AdminShutdown):
         session.sql("SELECT 1")
     assert stage.listed[session.first_id] == "replication"
+
+
+def _on_scratch_table(session: Session, column: str) -> object:
+    """Runs a cached statement that is invalid between transactions."""
+    with session.driver.transaction():
+        session.sql(f"CREATE TEMP TABLE scratch ON COMMIT DROP AS SELECT {column} AS n")
+        session.driver.prepare_threshold = 1000
+        return session.driver.execute("SELECT n FROM scratch", prepare=True).fetchall()
+
+
+@case
+def statement_that_is_valid_only_in_its_transaction(stage: Stage) -> Steps:
+    session = stage.connect()
+    yield from stage.keeps(session, lambda: _on_scratch_table(session, "7"))
+
+
+@case
+def deferred_statement_survives_two_moves_and_an_error(stage: Stage) -> Steps:
+    session = stage.connect()
+    _on_scratch_table(session, "7")
+    yield
+    name = session.value("name FROM pg_prepared_statements")
+    yield
+    assert b'"scratch" does not exist' in session.driver.pgconn.exec_prepared(name.encode(), []).error_message
+    with session.driver.pipeline():
+        assert _on_scratch_table(session, "8") == [(8,)]
+
+
+@case
+def deferred_statement_can_be_deallocated(stage: Stage) -> Steps:
+    session = stage.connect()
+    _on_scratch_table(session, "7")
+    yield
+    name = session.value("name FROM pg_prepared_statements")
+    session.sql(f"DEALLOCATE {name}")
+    session.sql(f"PREPARE {name} AS SELECT 9")
+    assert session.driver.pgconn.exec_prepared(name.encode(), []).get_value(0, 0) == b"9"
+
+
+@case
+def deferred_statement_with_other_columns_does_not_run(stage: Stage) -> Steps:
+    session = stage.connect()
+    _on_scratch_table(session, "7")
+    yield
+    stage.closed["prepared_statement"] += 1
+    with closed_for("prepared_statement"):
+        _on_scratch_table(session, "7::real")

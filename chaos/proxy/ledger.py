@@ -3,7 +3,6 @@
 import math
 from collections import Counter
 from dataclasses import dataclass
-from statistics import median_low
 from typing import Any
 
 from applications import WORKERS, Application, Request, now_ms
@@ -12,7 +11,6 @@ from commands import Failed, wait_for
 from machine import POSTGRES
 from workload import compare_rows
 
-ALLOWANCE_MS = 100
 _BEGAN_MS = "round(1000 * extract(epoch FROM began))" if POSTGRES else "round(1000 * unix_timestamp(began))"
 
 
@@ -57,14 +55,6 @@ def tally(requests: list[Request], copies: Counter[int], since_ms: int = 0) -> d
     }
 
 
-def usual_durations(applications: list[Application]) -> dict[int, int]:
-    """By row, the median duration of its client's requests."""
-    usual: dict[int, int] = {}
-    for requests in (application.requests() for application in applications):
-        usual |= dict.fromkeys((request.row for request in requests), median_low(request.ms for request in requests))
-    return usual
-
-
 @dataclass
 class Round:
     """One switchover, until every client has committed again."""
@@ -87,21 +77,11 @@ class Round:
         """The gap in `regentctl history`."""
         return round(math.fsum(ms for phase, ms in self.promotion["phases_ms"].items() if phase != "publish"))
 
-    def pause(self, requests: list[Request], began_ms: dict[int, int], usual_ms: dict[int, int]) -> dict[str, int]:
-        """A request's pause is the time that it took beyond the usual for its client."""
+    def pause(self, requests: list[Request], began_ms: dict[int, int]) -> dict[str, int]:
+        """The pause is the longest request of any client."""
         during = [request for request in requests if self.started_ms < request.ended_ms <= self.ended_ms]
-        # A request that ends later was held, perhaps after its commit. It must not raise the bound.
-        before = [request for request in during if request.row in began_ms and request.ended_ms < self.promotion["at_ms"]]
-        transaction_ms = max((request.ended_ms - began_ms[request.row] for request in before), default=0)
-        switchover_ms = self.switchover_ms(during, began_ms)
-        bound_ms = switchover_ms + transaction_ms + ALLOWANCE_MS
-        pause_ms = max(request.ms - usual_ms[request.row] for request in during)
         return {
             "until_writable": self.until_writable_ms,
-            "switchover": switchover_ms,
-            "longest_open_transaction": transaction_ms,
-            "bound": bound_ms,
+            "switchover": self.switchover_ms(during, began_ms),
             "longest_request": max(request.ms for request in during),
-            "longest_pause": pause_ms,
-            "pause_minus_bound": pause_ms - bound_ms,
         }

@@ -4,6 +4,7 @@ import ctypes
 import socket
 import struct
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -114,17 +115,22 @@ def outcome_unknown() -> Iterator[None]:
 
 def begin_drain(proxy: Proxy, switch: Callable[[], object]) -> tuple[Future[object], Future[int]]:
     """Starts `switch`, and returns it with a request that the proxy holds. An open transaction must keep the drain going."""
-    session, held = Session(proxy.port, SET_TENANT), threading.Event()
+    session, held, answered = Session(proxy.port, SET_TENANT), threading.Event(), [time.monotonic()]
 
     def keep_asking() -> int:
         while not held.wait(0.02):
             assert session.value(TENANT) == "a"
+            answered.append(time.monotonic())
         assert session.value(TENANT) == "a"
         return int(session.value(SERVER_PORT))
 
+    def is_held() -> bool:
+        # The first half of a drain releases the session again.
+        return time.monotonic() - answered[-1] > 0.25 and proxy.metric("held_sessions") > 0
+
     request, switching = background(keep_asking), background(switch)
     try:
-        wait_for("a held session", lambda: proxy.metric("held_sessions") or request.done(), seconds=90, pause=0.02)
+        wait_for("a held session", lambda: is_held() or request.done(), seconds=90, pause=0.02)
     finally:
         held.set()
     return switching, request

@@ -113,16 +113,13 @@ def judge(
     tallies = {client.name: ledger.tally(client.requests(), copies, rounds[0].started_ms) for client in [*clients, control]}
     requests = [request for client in clients for request in client.requests()]
     errors = Counter(request.outcome for request in requests if request.outcome != "committed")
-    usual_ms = ledger.usual_durations(clients)
-    pauses = [each.pause(requests, began_ms, usual_ms) for each in rounds]
+    pauses = [each.pause(requests, began_ms) for each in rounds]
     columns = {name.replace("_", " "): [pause[name] for pause in pauses] for name in pauses[0]}
-    over = sum(pause["pause_minus_bound"] > 0 for pause in pauses)
 
     print_table([{"client": name, **tally} for name, tally in tallies.items()])
     print_table([{"per_round": name, "median_ms": round(median(ms)), "max_ms": max(ms)} for name, ms in columns.items()])
-    print(f"\n{over} of {ROUNDS} rounds exceed the bound: switchover + longest open transaction + {ledger.ALLOWANCE_MS} ms.")
-    print(f"The proxy moved {sessions['moved']} sessions and closed {sessions['closed']}.\n")
-    write_report(clients=tallies, errors=errors, sessions=sessions, rounds_over_bound=over, rounds_ms=pauses)
+    print(f"\nThe proxy moved {sessions['moved']} sessions and closed {sessions['closed']}.\n")
+    write_report(clients=tallies, errors=errors, sessions=sessions, rounds_ms=pauses)
 
     assert not errors
     assert not any(tally["lost"] or tally["duplicated"] for tally in tallies.values())

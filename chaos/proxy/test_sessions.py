@@ -133,7 +133,7 @@ def test_work_in_progress_finishes_and_moves(cluster, proxy):
     for steps in running:
         next(steps)
     # The preparation would wait for LOAD DATA to end.
-    switching, held = begin_drain(proxy, lambda: switch_over(cluster, "--force"))
+    switching, held = begin_drain(proxy, lambda: switch_over(cluster, "--force", "--drain-timeout=5s"))
     newcomer = background(Session, proxy.port)
     for finishing in [background(list, steps) for steps in running]:
         finishing.result(60)

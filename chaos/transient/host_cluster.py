@@ -21,8 +21,8 @@ _first_rows = itertools.count(1, 1_000_000)
 
 
 class HostCluster:
-    def __init__(self, install: Install, home: Path, hosts: list[Host]) -> None:
-        self.install, self.home, self.hosts = install, home, hosts
+    def __init__(self, install: Install, home: Path, hosts: list[Host], parameters: dict[str, str]) -> None:
+        self.install, self.home, self.hosts, self.parameters = install, home, hosts, parameters
 
     def start(self) -> None:
         names = (f"--member={host.number}={host.address}" for host in self.hosts)
@@ -54,6 +54,7 @@ class HostCluster:
                 "data_dir": host.volume / "data",
                 "run_dir": host.home / "run",
                 "port": SERVER,
+                "server_settings": self.parameters,
                 "admin_port": SERVER + 1,
                 "admin_password_file": SECRET,
                 "replication_password_file": SECRET,
@@ -69,6 +70,15 @@ class HostCluster:
         return run(
             PROGRAMS / "regentctl", "--address", addresses, "--token-file", SECRET, "--token-without-tls", *args, quiet=True
         )
+
+    def configure(self, *assignments: str) -> None:
+        """Changes the cluster configuration, which needs TLS."""
+        login = [
+            f"--address=https://{self.wait_healthy().address}:8008",
+            f"--cacert={self.home}/tls/ca.pem",
+            f"--token-file={SECRET}",
+        ]
+        run(PROGRAMS / "regentctl", *login, "config", "set", *assignments)
 
     def view(self) -> Any:  # noqa: ANN401
         return json.loads(self.ctl("list", "-o", "json"))
@@ -100,6 +110,13 @@ class HostCluster:
     def client(self, host: Host, port: int = SERVER) -> Client:
         return Client(self.install, port, "app", host.address)
 
+    def admin_sql(self, host: Host, text: str) -> None:
+        """The agent's account logs in only from its own host."""
+        run(*host.inside(), *Client(self.install, SERVER, "regent").session(), stdin=text)
+
+    def switch_over(self, to: Host) -> None:
+        self.ctl("switchover", "--yes", "--to", to.name)
+
     def writer(self, host: Host, port: int = SERVER) -> Writer:
         return Writer(self.client(host, port).session, next(_first_rows))
 
@@ -112,15 +129,17 @@ class HostCluster:
 
 
 @contextmanager
-def started(members: int) -> Iterator[HostCluster]:
+def started(
+    members: int, parameters: dict[str, str] | None = None, volume_size: str = "4g", product: type[HostCluster] = HostCluster
+) -> Iterator[HostCluster]:
     # It may download the server, which the private network cannot.
     install, home = Install(), directory()
     enter_private_network()
     with ExitStack() as stack:
         hosts = []
         for number in range(1, members + 1):
-            hosts.append(Host(home, number))
+            hosts.append(Host(home, number, volume_size))
             stack.callback(hosts[-1].remove)
-        cluster = HostCluster(install, home, hosts)
+        cluster = product(install, home, hosts, parameters or {})
         cluster.start()
         yield cluster

@@ -2,6 +2,7 @@
 
 import ctypes
 import os
+import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -12,6 +13,7 @@ from machine import USER, directory
 
 CLIENT = "10.77.0.254"
 _CLONE_NEWNET = 0x40000000
+_CONTROLLERS = ("cpu", "cpuacct", "freezer", "blkio", "memory")
 
 
 def enter_private_network() -> None:
@@ -27,24 +29,25 @@ def _ip(*commands: str, namespace: str = "") -> None:
 
 
 class Host:
-    def __init__(self, parent: Path, number: int) -> None:
+    def __init__(self, parent: Path, number: int, volume_size: str = "4g") -> None:
         self.number, self.name, self.address = number, f"m{number}", f"10.77.0.{number}"
         self.home = directory(parent, self.name)
         self.volume = directory(self.home, "db")
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.commands: dict[str, list[str | Path]] = {}
-        self.groups = {kind: Path(f"/sys/fs/cgroup/{kind}/regent-{parent.name}-{number}") for kind in ("cpu", "freezer", "blkio")}
+        self.groups = {kind: Path(f"/sys/fs/cgroup/{kind}/regent-{parent.name}-{number}") for kind in _CONTROLLERS}
         for group in self.groups.values():
-            group.mkdir()
+            # Some machines mount cpu and cpuacct together.
+            group.mkdir(exist_ok=True)
         _ip(f"netns add {self.name}", f"link add v{number} up master wire type veth peer name eth0 netns {self.name}")
         _ip(f"address add {self.address}/24 dev eth0", "link set eth0 up", "link set lo up", namespace=self.name)
-        run("mkfs.ext4", "-q", "-E", f"root_owner={USER}:{USER}", self.home / "image", "4g")
-        run("mount", "-o", "loop", self.home / "image", self.volume)
+        run("mkfs.ext4", "-q", "-E", f"root_owner={USER}:{USER}", self.home / "image", volume_size)
+        run("mount", "-o", "loop,discard", self.home / "image", self.volume)
 
     def start(self, name: str) -> None:
         enter = "".join(f"echo $$ >{group}/cgroup.procs; " for group in self.groups.values())
         with (self.home / "log").open("a") as log:
-            command = ["sh", "-c", enter + 'exec "$@"', "-", *self._inside(), *self.commands[name]]
+            command = ["sh", "-c", enter + 'exec "$@"', "-", *self.inside(), *self.commands[name]]
             self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log)
 
     def kill(self, name: str) -> None:
@@ -52,11 +55,29 @@ class Host:
         process.kill()
         process.wait(60)
 
-    def remove(self) -> None:
+    def kill_all(self) -> None:
+        def none_is_left() -> bool:
+            for pid in (pids := self._pids()):
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+            return not pids
+
+        wait_for("the host's processes to end", none_is_left, 60, pause=0.05)
         for name in list(self.processes):
             self.kill(name)
-        wait_for("the host's processes to end", lambda: not self._pids(), 60, pause=0.05)
-        for group in self.groups.values():
+
+    def cpu_seconds(self) -> float:
+        return int((self.groups["cpuacct"] / "cpuacct.usage").read_text()) / 1e9
+
+    def bytes_read(self) -> int:
+        """From its volume, once that has had an I/O limit."""
+        prefix = run("mountpoint", "--fs-devno", self.volume).strip() + " Read "
+        lines = (self.groups["blkio"] / "blkio.throttle.io_service_bytes").read_text().splitlines()
+        return sum(int(line.removeprefix(prefix)) for line in lines if line.startswith(prefix))
+
+    def remove(self) -> None:
+        self.kill_all()
+        for group in {group.resolve() for group in self.groups.values()}:
             group.rmdir()
         run("umount", "--lazy", self.volume)
         (self.home / "image").unlink()
@@ -104,6 +125,30 @@ class Host:
             yield
 
     @contextmanager
+    def read_iops(self, limit: int) -> Iterator[None]:
+        device = run("mountpoint", "--fs-devno", self.volume).strip()
+        with self._limit("blkio", "throttle.read_iops_device", f"{device} {limit}", f"{device} 0"):
+            yield
+
+    @contextmanager
+    def page_cache(self, megabytes: int | None) -> Iterator[None]:
+        """Drops the volume's large files from the page cache, and leaves it this much beside the processes' own memory."""
+        run("sync", "--file-system", self.volume)
+        run("find", self.volume, "-ignore_readdir_race", "-size", "+1M", "-exec", "dd", "if={}", "iflag=nocache", "count=0", ";")
+        used = dict(map(str.split, (self.groups["memory"] / "memory.stat").read_text().splitlines()))
+        limit = -1 if megabytes is None else int(used["rss"]) + int(used["shmem"]) + (megabytes << 20)
+        with self._limit("memory", "limit_in_bytes", str(limit), "-1"):
+            yield
+
+    @contextmanager
+    def all_killed(self) -> Iterator[None]:
+        """Like `crash`, for any product."""
+        self.kill_all()
+        yield
+        for name in self.commands:
+            self.start(name)
+
+    @contextmanager
     def cpu(self) -> Iterator[None]:
         with self._limit("cpu", "cfs_quota_us", "50000", "-1"):
             yield
@@ -140,13 +185,13 @@ class Host:
     def _filter(self, incoming: str, outgoing: str) -> Iterator[None]:
         rules = {"input": incoming, "postrouting": outgoing}
         chains = "".join(f"chain {hook} {{ type filter hook {hook} priority 0; {rule}; }}; " for hook, rule in rules.items())
-        run(*self._inside(), "nft", f"table ip fault {{ {chains} }}")
+        run(*self.inside(), "nft", f"table ip fault {{ {chains} }}")
         try:
             yield
         finally:
-            run(*self._inside(), "nft", "delete table ip fault")
+            run(*self.inside(), "nft", "delete table ip fault")
 
-    def _inside(self) -> list[str]:
+    def inside(self) -> list[str]:
         return ["nsenter", f"--net=/run/netns/{self.name}"]
 
     def _pids(self) -> list[int]:
