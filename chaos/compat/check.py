@@ -17,7 +17,7 @@ from library import PARSER, part, with_attributes
 
 RELEASED = "0207943d"
 ROOT = Path(__file__).resolve().parents[2]
-NAMES = re.compile(r'"(regent_[a-z_]+|REGENT[A-Z_]+|regent\.dev/[a-z-]+|/[a-z-]+(?=" (?:=>|\|)))')
+NAMES = re.compile(r'"(regent_[a-z_]+|REGENT[A-Z_]+|regent\.dev/[a-z-]+|/[a-z-]+(?="\s+(?:=>|\|)))')
 
 
 def sources(checkout: Path) -> Iterator[str]:
