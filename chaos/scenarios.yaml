@@ -41,6 +41,7 @@ paths:
   /partial_restore: [data/partial]
   /standby: [site, move-in]
   /upgrade: [upgrade-data]
+  /warming: [warming]
   charts/regent: [kube-install, alerts]
   controller/src/cluster: [kube-faults, kube-keys]
   controller/src/database: [kube-install/database, kube-witness, kube-days, kube-growth]

@@ -104,6 +104,15 @@ def verify_certificate(shop):
     return ca
 
 
+def assert_reads_reach_a_replica(shop):
+    with members_untouched():
+        shop.change(proxyReads={})
+        client = ["exec", "-i", "deployment/orders", "-c", "orders", "--", *shop.login("app").client(6002, "shop-proxy.prod.svc")]
+        wait_until_settled(shop, 3)
+        query = "SELECT pg_is_in_recovery()::int" if POSTGRES else "SELECT @@read_only"
+        wait_for_answer("1", lambda: PROD.kubectl(*client, stdin=query))
+
+
 @contextmanager
 def under_load(shop, pid, home):
     """Checks the clients however the block ends, so that a timeout cannot hide an error or a loss."""
@@ -151,5 +160,6 @@ def test_resize_and_node_drain(tmp_path):
             shop.wait_for_status(copies="2/3")
 
     assert nodes_by_uid(PROXIES) == proxies
+    assert_reads_reach_a_replica(shop)
     disable_proxies(page)
     page.assert_all_executed()

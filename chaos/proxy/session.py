@@ -2,6 +2,7 @@
 
 import ctypes
 import socket
+import ssl
 import struct
 import threading
 import time
@@ -26,6 +27,10 @@ UNLOCK = "SELECT pg_advisory_unlock({})" if POSTGRES else "SELECT RELEASE_LOCK('
 SET_TENANT = "SET app.tenant = 'a'" if POSTGRES else "SET @tenant = 'a'"
 TENANT = "current_setting('app.tenant', true)" if POSTGRES else "@tenant"
 
+# Creating a context for each session would take most of its login.
+_UNVERIFIED_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+_UNVERIFIED_TLS.check_hostname, _UNVERIFIED_TLS.verify_mode = False, ssl.CERT_NONE
+
 background = ThreadPoolExecutor(32).submit
 
 
@@ -37,7 +42,7 @@ class Session:
             login |= {"dbname": "app", "sslmode": "require" if tls else "disable", "prepare_threshold": None, **options}
             self.driver = psycopg.connect(connect_timeout=60, **login)
         else:
-            login |= {"database": "app", "ssl": {"check_hostname": False}, "ssl_disabled": not tls, "local_infile": True}
+            login |= {"database": "app", "ssl": _UNVERIFIED_TLS, "ssl_disabled": not tls, "local_infile": True}
             login |= {"client_flag": pymysql.constants.CLIENT.MULTI_STATEMENTS, "read_timeout": 60, "write_timeout": 60}
             self.driver = pymysql.connect(**login | options)
         self.first_id = int(self.value(SERVER_ID))
