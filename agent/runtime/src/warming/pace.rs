@@ -10,7 +10,9 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1800);
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// The primary spends 1/200 of one thread's time on its list, and as much on each replica.
 const PRIMARY_REST: u32 = 200;
-/// A replica spends 1/20 of one thread's time on data that it has already.
+/// On a busy primary, most of the measured time is waiting. One slow moment must not leave the replicas cold.
+const PRIMARY_REST_MAX: Duration = Duration::from_secs(60);
+/// A replica spends 1/20 of one thread's time on data that it has already. The primary never spends more.
 const REPLICA_REST: u32 = 20;
 /// Any disk delivers less than this within moments.
 const LOADED_BYTES_MIN: u64 = 32 << 20;
@@ -26,7 +28,7 @@ pub(super) fn has_changed(before: CacheUsage, now: CacheUsage) -> bool {
 
 /// The pause after work that took these times on the primary and on the replica.
 pub(super) fn rest(primary: Duration, replica: Duration) -> Duration {
-    (primary * PRIMARY_REST).max(replica * REPLICA_REST).clamp(INTERVAL_MIN, INTERVAL_MAX)
+    (primary * PRIMARY_REST).min(PRIMARY_REST_MAX).max(primary.max(replica) * REPLICA_REST).clamp(INTERVAL_MIN, INTERVAL_MAX)
 }
 
 /// The pause after reading `bytes` from the disk. Unless a switchover waits, the disk is left to replication half of the time.
@@ -38,6 +40,14 @@ pub(super) fn after_load(bytes: u64, took: Duration, bytes_per_second: u64, is_d
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_moment_delays_the_next_pass_by_a_minute() {
+        assert_eq!(
+            [10, 200, 2000, 10_000].map(|ms| rest(Duration::from_millis(ms), Duration::ZERO).as_secs()),
+            [10, 40, 60, 200]
+        );
+    }
 
     #[test]
     fn a_switchover_may_saturate_a_slow_disk_but_never_exceeds_the_limit() {
