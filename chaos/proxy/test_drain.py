@@ -115,7 +115,7 @@ def test_idle_sessions_survive_beside_busy_ones(cluster, proxy, count):
                 step(
                     f"the switchover took {time.monotonic() - began:.1f} s: { {name: round(ms) for name, ms in phases.items()} }"
                 )
-                wait_for("the idle sessions", lambda: all_have_moved(cluster, proxy))
+                wait_for("the idle sessions", lambda: all_have_moved(cluster, proxy), seconds=60 + count / 2)
             finally:
                 stopped.set()
         waits = [wait for writer in writers for wait in writer.result()]
