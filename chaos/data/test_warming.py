@@ -14,7 +14,8 @@ UUID = "concat('00000001-0002-1003-8004-', lpad({}, 12, '0'))"
 KEYS = {
     "signed": ("bigint", "{} - 6000"),
     "un-signed ö`": ("int unsigned", "{} + 3000000000"),
-    "text": ("varchar(300)", "concat('ö''\\\\', lpad({}, 150, '0'))"),
+    # These keys are so long that a scan passes more parent pages than the optimizer samples.
+    "text": ("varchar(760)", "concat('ö''\\\\', lpad({}, 5, '0'), repeat('ö', 550))"),
     "bytes": ("binary(8)", "unhex(lpad(hex({}), 16, '0'))"),
     "day": ("date", "DATE '1990-01-01' + INTERVAL {} DAY"),
     "time": ("datetime(3)", "TIMESTAMP '2026-01-01 00:00:00.5' + INTERVAL {} MINUTE"),

@@ -186,7 +186,9 @@ impl Host for TestHost {
                 }
                 Rpc::ProbeDisk => Ok(RpcReply::Probed { us: 100, free_bytes: 1 << 30, size_bytes: 0 }),
                 Rpc::Log | Rpc::Usage => unreachable!("no engine asks for diagnostics"),
-                Rpc::CheckServer { .. } => unreachable!("the `operations` scenario tests validation, with a real supervisor"),
+                Rpc::CheckServer { .. } | Rpc::ReadData(_) => {
+                    unreachable!("the scenarios `operations` and `warming` test these, with a real supervisor")
+                }
                 Rpc::Crowd => Ok(RpcReply::Crowd { is_there: false, idle_mark: None, disk_writes: None }),
                 Rpc::Claim { .. } => Ok(RpcReply::Ok),
                 Rpc::MendWal => self.repair_wal(),

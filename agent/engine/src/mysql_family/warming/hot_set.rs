@@ -1,5 +1,6 @@
 //! Follows the cached pages of each index from its root to the key ranges of its leaves.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -70,7 +71,12 @@ impl Branches {
                 Some(node) if node.level <= 1 => found.branches.push(subtree),
                 Some(node) => {
                     pending.extend(
-                        found.cached_children(&subtree, &node).into_iter().rev().map(|child| subtree.child(&node, child)),
+                        found
+                            .hot_children(host, &subtree, &node)
+                            .await
+                            .into_iter()
+                            .rev()
+                            .map(|child| subtree.child(&node, child)),
                     );
                 }
                 None if found.cached.count_in(subtree.index.space) < REPORTED_PAGES_MIN => {}
@@ -80,6 +86,35 @@ impl Branches {
         found.skipped.sort();
         found.skipped.dedup();
         found
+    }
+
+    /// A range scan goes from leaf to leaf, and never loads the parents that it passes. So a child also counts as hot if cached
+    /// leaves continue into it from either side.
+    async fn hot_children(&self, host: &dyn Host, subtree: &Subtree, node: &Node) -> BTreeSet<usize> {
+        let (mut hot, count) = (BTreeSet::from_iter(self.cached_children(subtree, node)), node.children.len());
+        for from_end in [false, true] {
+            let mut may_continue = true;
+            for child in (0..count).map(|step| if from_end { count - 1 - step } else { step }) {
+                may_continue = hot.contains(&child)
+                    || (may_continue
+                        && self
+                            .edge_leaf(host, subtree.child(node, child), from_end)
+                            .await
+                            .is_some_and(|leaf| self.cached.contains(subtree.index.space, leaf)));
+                hot.extend(may_continue.then_some(child));
+            }
+        }
+        hot
+    }
+
+    /// The page number of the subtree's first or last leaf.
+    async fn edge_leaf(&self, host: &dyn Host, mut subtree: Subtree, is_last: bool) -> Option<u32> {
+        while subtree.expected?.1 > 0 {
+            let node = subtree.read(host, self.cached.page_size).await?;
+            let last = node.children.len().checked_sub(1)?;
+            subtree = subtree.child(&node, if is_last { last } else { 0 });
+        }
+        Some(subtree.page)
     }
 
     fn cached_children(&self, subtree: &Subtree, node: &Node) -> Vec<usize> {
