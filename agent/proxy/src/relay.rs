@@ -25,11 +25,13 @@ pub(crate) struct Activity {
     pub(crate) since: Instant,
     /// Whether the running or last transaction has stalled.
     pub(crate) has_stalled: bool,
+    /// Whether the session has stalled since it was last idle.
+    stalled_since_idle: bool,
 }
 
 impl Activity {
     pub(crate) fn new() -> Self {
-        Self { phase: Phase::Idle, since: Instant::now(), has_stalled: false }
+        Self { phase: Phase::Idle, since: Instant::now(), has_stalled: false, stalled_since_idle: false }
     }
 
     /// Zero if the session is in another phase.
@@ -39,8 +41,12 @@ impl Activity {
 
     fn observe(&mut self, phase: Phase) {
         if phase != self.phase {
-            self.has_stalled =
-                self.phase != Phase::Idle && (self.has_stalled || self.time_in(Phase::InTransaction) >= STALL_TIME);
+            self.stalled_since_idle =
+                self.phase != Phase::Idle && (self.stalled_since_idle || self.time_in(Phase::InTransaction) >= STALL_TIME);
+            // Statements between transactions do not count: Django sends `SET AUTOCOMMIT` around each one on MySQL.
+            if self.phase == Phase::InTransaction {
+                self.has_stalled = self.stalled_since_idle;
+            }
             (self.phase, self.since) = (phase, Instant::now());
         }
     }
