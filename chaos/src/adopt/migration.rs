@@ -203,7 +203,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     stopped.map(|stopped| cluster.start_member(stopped)).transpose()?;
     let view = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     let primary = view.primary.context("no primary")?;
-    let (clones, needed) = (count_clones(cluster)?, total + usize::from(options.one_away && options.by_position));
+    let (clones, needed) = (count_clones(cluster), total + usize::from(options.one_away && options.by_position));
     ensure!(clones == needed || cluster.engine() == EngineKind::Postgres, "{clones} copies were made, and {needed} needed");
     let gap = writers.take_longest_outage();
     log(&format!("{primary} serves; no writer waited longer than {:.2} s", gap.as_secs_f64()));
@@ -250,9 +250,9 @@ async fn check_cutover_dry_run(cluster: &Cluster, manual: bool) -> Result<()> {
 }
 
 /// Counts the clones in the logs. A reclone silently repairs a wrong replication position, so only this count reveals it.
-fn count_clones(cluster: &Cluster) -> Result<usize> {
-    let logs = std::fs::read_dir(cluster.base_dir().join("logs"))?.flatten().filter_map(|log| std::fs::read(log.path()).ok());
-    Ok(logs.map(|log| String::from_utf8_lossy(&log).matches("The copy is in place").count()).sum())
+pub(super) fn count_clones(cluster: &Cluster) -> usize {
+    let logs = cluster.logs().into_iter().filter_map(|log| std::fs::read(log).ok());
+    logs.map(|log| String::from_utf8_lossy(&log).matches("Replaced the data directory with the clone").count()).sum()
 }
 
 /// Kills the source and cuts over with `regentctl take-over --lost`. Checks that the command is refused while the source is

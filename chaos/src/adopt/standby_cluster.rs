@@ -18,7 +18,7 @@ use regent_core::{EngineKind, MemberId};
 use serde_json::json;
 
 use super::ledger::ROW_COUNTS_QUERY;
-use super::migration::{Writers, check_rows, edit_configs, output_text, regentctl};
+use super::migration::{Writers, check_rows, count_clones, edit_configs, output_text, regentctl};
 use super::postgres;
 use super::snapshot::Connector;
 use crate::cluster::Cluster;
@@ -334,9 +334,4 @@ fn is_replicating_standby(view: &ClusterView, min_replicas: usize) -> bool {
         !member.id.is_source() && member.role == Role::Replica && member.lag.is_some() && member.why_not.is_empty()
     };
     view.primary.is_some_and(MemberId::is_source) && view.members.iter().filter(is_replica).count() >= min_replicas
-}
-
-fn count_clones(cluster: &Cluster) -> usize {
-    let logs = cluster.logs().into_iter().filter_map(|log| std::fs::read_to_string(log).ok());
-    logs.map(|log| log.matches("The copy is in place").count()).sum()
 }
