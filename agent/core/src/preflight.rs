@@ -81,3 +81,10 @@ pub fn describe(state: &ClusterState, member: MemberId, reason: &str) -> String 
 pub fn promotion_targets(state: &ClusterState, to: Option<MemberId>) -> impl Iterator<Item = MemberId> {
     state.databases().map(|(id, _)| id).filter(move |id| state.is_candidate(*id) && to.is_none_or(|to| to == *id))
 }
+
+/// The replicas that become [`promotion_targets`] when they join the sync set.
+pub fn future_targets(state: &ClusterState, to: Option<MemberId>) -> impl Iterator<Item = MemberId> {
+    let allowed = state.active_databases().filter(|(_, info)| !info.tags.nofailover && !info.tags.nosync).map(|(id, _)| id);
+    let is_outside = |id: &MemberId| !state.sync.members.contains(id) && !state.is_primary_in(*id, state.epoch);
+    allowed.filter(is_outside).filter(move |id| state.sync.mode == SyncMode::Sync && to.is_none_or(|to| to == *id))
+}

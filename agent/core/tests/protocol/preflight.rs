@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use regent_core::preflight::{blocker, replicas};
+use regent_core::preflight::{blocker, future_targets, replicas};
 use regent_core::state::SyncMode;
 
 use super::support::{A, B, C, serving_cluster, set_sync_members};
@@ -28,4 +28,14 @@ fn preflight_ignores_members_that_cannot_be_promoted() {
     set_sync_members(&mut state, &[B]);
     assert_eq!(replicas(&state, None), [B].into());
     assert!(replicas(&state, Some(C)).is_empty() && replicas(&state, Some(A)).is_empty());
+}
+
+#[test]
+fn only_a_replica_that_will_join_the_sync_set_is_worth_waiting_for() {
+    let mut state = serving_cluster();
+    state.sync.members.remove(&C);
+    assert_eq!(future_targets(&state, None).collect::<Vec<_>>(), [C]);
+    assert_eq!(future_targets(&state, Some(B)).count(), 0);
+    state.members.get_mut(&C).unwrap().tags.nosync = true;
+    assert_eq!(future_targets(&state, None).count(), 0);
 }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use regent_api::{ActError, Backend as _};
 use regent_core::logical::NOT_A_STANDBY;
+use regent_core::message::{Role, ServerStatus};
 use regent_core::state::Command;
 use regent_core::switchover::{Options, Policy};
-use regent_core::{Epoch, MemberId, Reason, standby};
+use regent_core::{Epoch, MemberId, Reason, preflight, standby};
 use regent_node::clock;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -46,11 +47,22 @@ impl AgentBackend {
         loop {
             match self.check_switchover(to, preflight).await {
                 Err(error) if Instant::now() < deadline => was_behind |= matches!(error, ActError::NotReady(_)),
-                Err(ActError::Conflict(obstacle)) if was_behind => return Err(ActError::NotReady(obstacle)),
+                Err(ActError::Conflict(obstacle)) if was_behind || self.is_joining_sync_set(to).await => {
+                    return Err(ActError::NotReady(obstacle));
+                }
                 result => return result,
             }
             sleep(Duration::from_millis(100)).await;
         }
+    }
+
+    /// Whether a target has just returned: it replicates, and the primary is about to make it synchronous.
+    async fn is_joining_sync_set(&self, to: Option<MemberId>) -> bool {
+        let (state, members) = (self.shared.state(), self.told_cluster().await.members);
+        let streams = |id| {
+            members.iter().any(|member| member.id == id && member.role == Role::Replica && member.server == ServerStatus::Running)
+        };
+        preflight::future_targets(&state, to).any(streams)
     }
 
     /// The current epoch. Requires `cutover` on a standby cluster and rejects it on any other, so that a cutover is always
