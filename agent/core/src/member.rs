@@ -67,6 +67,9 @@ use crate::position::Position;
 use crate::state::ClusterState;
 use crate::time::{Clocks, Deadline};
 
+/// The reason that a primary reports for its step-down in a switchover.
+pub(crate) const DEMOTED: &str = "switchover";
+
 /// The state machine of one member.
 #[derive(Debug)]
 pub struct Member {
@@ -90,6 +93,8 @@ pub struct Member {
     /// The sequence number of the record write that must be durable before the member acts on `goal`.
     pub(crate) goal_seq: u64,
     pub(crate) step_down: Option<StepDown>,
+    /// The final position of the last demotion. A Raft leader that is elected during the switchover asks for it again.
+    pub(crate) demoted_at: Option<(Epoch, Position)>,
     pub(crate) empty_dir: bool,
     pub(crate) follow_not_before: Option<Clocks>,
     /// The earliest next attempt to turn off the receiver's acknowledgements. It is separate from `follow_not_before`, which
@@ -220,6 +225,7 @@ impl Member {
             goal: Goal::None,
             goal_seq: 0,
             step_down: None,
+            demoted_at: None,
             empty_dir: false,
             follow_not_before: None,
             disable_acks_not_before: None,

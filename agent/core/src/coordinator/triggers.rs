@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Coordinator;
 use crate::Reason;
+use crate::member::DEMOTED;
 use crate::message::{Notice, NoticeKind};
 use crate::state::{Phase, PromotionReason};
 use crate::time::Clocks;
@@ -26,10 +27,16 @@ impl Coordinator {
             // to restart. It must not wait like that for a lost host or container.
             NoticeKind::Lost { reason } => self.ensure_replacement(now, PromotionReason::Silent, &reason),
             NoticeKind::Vacated { reason, position } => {
-                self.ensure_replacement(now, classify_exit(&reason), &reason);
+                self.ensure_replacement(now, self.classify_step_down(&reason), &reason);
                 self.on_step_down(now, epoch, position);
             }
         }
+    }
+
+    /// An earlier Raft leader may have begun the pending switchover.
+    fn classify_step_down(&self, reason: &str) -> PromotionReason {
+        let is_planned = reason == DEMOTED && self.pending_switchover().is_some_and(|request| !request.allow_data_loss);
+        if is_planned { PromotionReason::Switchover } else { classify_exit(reason) }
     }
 
     fn ensure_replacement(&mut self, now: Clocks, reason: PromotionReason, message: &str) {
@@ -63,7 +70,7 @@ impl Coordinator {
             && last.report.vacated >= primary.epoch
         {
             let message = last.report.vacated_reason.clone();
-            return Some((classify_exit(&message), message));
+            return Some((self.classify_step_down(&message), message));
         }
         if primary.phase == Phase::Appointed {
             let since = self.promoted_at.filter(|(epoch, _)| *epoch == primary.epoch).map_or(self.elected_at, |(_, at)| at);

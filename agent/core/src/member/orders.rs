@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Goal, Member, Op, Output, RunningOp, Server, ServerMode};
+use super::{DEMOTED, Goal, Member, Op, Output, RunningOp, Server, ServerMode};
 use crate::ids::{Ballot, Epoch, MemberId};
 use crate::message::{Announce, Answer, Order};
 use crate::position::Position;
@@ -85,9 +85,13 @@ impl Member {
                 is_primary.then(|| format!("is itself the primary of {epoch}"))
             }
             Order::Promote { .. } => self.promote_refusal(epoch),
-            Order::Demote { .. } => match &self.server {
+            Order::Demote { ballot, .. } => match &self.server {
                 Server::Up(ServerMode::Serving(live)) if *live == epoch => None,
-                Server::Up(ServerMode::Demoting(live)) if *live == epoch => Some("is being demoted".to_owned()),
+                Server::Up(ServerMode::Demoting(live)) if *live == epoch => {
+                    // A new Raft leader continues the switchover.
+                    (*ballot == self.record.ballot).then(|| "is being demoted".to_owned())
+                }
+                _ if self.demoted_at.as_ref().is_some_and(|(demoted, _)| *demoted == epoch) => None,
                 _ => Some(format!("is not the primary of {epoch}")),
             },
         }
@@ -231,6 +235,9 @@ impl Member {
     }
 
     fn on_demote_order(&mut self, token: u64, ballot: Ballot, epoch: Epoch) {
+        if let Some((_, position)) = self.demoted_at.clone().filter(|(demoted, _)| *demoted == epoch) {
+            return self.step_down(epoch, DEMOTED, Some(position), Some(token));
+        }
         self.abandon_goal("demoted");
         self.goal_seq = self.persist(|record| record.ballot = ballot);
         self.goal = Goal::Demote { epoch, token, prepared: false };

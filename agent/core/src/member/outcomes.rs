@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::backoff::{BACK_OFF_MAX, back_off};
 use super::orders::NEEDS_RECLONE;
-use super::{FrozenFacts, Goal, Member, Op, OpOutcome, Output, Server, ServerMode};
+use super::{DEMOTED, FrozenFacts, Goal, Member, Op, OpOutcome, Output, Server, ServerMode};
 use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::message::{Answer, Ineligible};
 use crate::time::Clocks;
@@ -195,7 +195,8 @@ impl Member {
                     self.outputs.push_back(Output::Disarm { epoch });
                 }
                 self.armed_deadline = None;
-                self.step_down(epoch, "switchover", position, Some(token));
+                self.demoted_at = position.clone().map(|position| (epoch, position));
+                self.step_down(epoch, DEMOTED, position, Some(token));
             }
             OpOutcome::Failed { reason, refused: true, .. } if self.server == Server::Up(ServerMode::Demoting(epoch)) => {
                 self.server = Server::Up(ServerMode::Serving(epoch));

@@ -172,6 +172,18 @@ fn switchover_requires_the_old_primarys_final_position_even_if_it_arrives_late()
     assert!(reason.starts_with("asked; ") && reason.contains("m2: did not reach the old primary's last write"), "{reason}");
 }
 
+#[test]
+fn new_raft_leader_asks_a_demoted_primary_for_its_final_position() {
+    let mut state = serving_async();
+    assert_eq!(state.apply(switchover_request()), Applied::Changed);
+    let mut coordinator = Coordinator::new(B, 5, Arc::new(state), clock_at(0));
+    let mut renew = Box::new(healthy_renewal(A, Epoch(1)));
+    renew.report.vacated_reason = "switchover".to_owned();
+    let mut outputs = coordinator.step(clock_at(100), Input::Renew { token: 1, renew });
+    outputs.extend(coordinator.step(clock_at(100), Input::Tick { wall_ms: 0 }));
+    assert!(outputs.iter().any(|output| matches!(output, Output::Send { to: A, order: Order::Demote { .. } })), "{outputs:?}");
+}
+
 /// Without a history entry, the reason would only be in the log of the agent that was Raft leader at the time.
 #[test]
 fn reason_for_an_abandoned_switchover_is_recorded_in_the_history() {

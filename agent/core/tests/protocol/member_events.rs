@@ -265,6 +265,27 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Demote, .. }),
     },
     Row {
+        description: "a Raft leader that is elected during the demotion gets the final position",
+        given: || {
+            let (mut b, id) = demoting_primary();
+            b.step(Input::Order { token: 77, order: Order::Demote { ballot: ballot(5, 1), epoch: Epoch(2) } });
+            let demoted = b.step(Input::OpDone { id, outcome: OpOutcome::Final { position: Some(position(9)), stopped: false } });
+            (b, persisted_input(&demoted))
+        },
+        then: |output| matches!(output, Output::Answer { token: 77, answer: Answer::Vacated { position: Some(_), .. } }),
+    },
+    Row {
+        description: "a Raft leader that is elected after the demotion gets the final position",
+        given: || {
+            let (mut b, id) = demoting_primary();
+            let demoted = b.step(Input::OpDone { id, outcome: OpOutcome::Final { position: Some(position(9)), stopped: false } });
+            b.step(persisted_input(&demoted));
+            let repeated = b.step(Input::Order { token: 77, order: Order::Demote { ballot: ballot(5, 1), epoch: Epoch(2) } });
+            (b, persisted_input(&repeated))
+        },
+        then: |output| matches!(output, Output::Answer { token: 77, answer: Answer::Vacated { position: Some(_), .. } }),
+    },
+    Row {
         description: "the old primary reports its final position once the end of its epoch is durable",
         given: || {
             let (mut b, id) = demoting_primary();
