@@ -7,7 +7,6 @@ use regent_client::{Connection, Method, Reply, Request, StatusCode};
 use regent_core::backup::{BackupStatus, RestoreStatus};
 use regent_core::replies::ErrorReply;
 use regent_core::serving::Serving;
-use regent_core::switchover::DRAIN_TIMEOUT_MAX;
 use regent_core::view::ClusterView;
 use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
@@ -125,11 +124,11 @@ pub async fn post(
     body: &Value,
     tokens: impl IntoIterator<Item = String>,
 ) -> Result<Value, AgentError> {
-    let limit = CHANGE_TIMEOUT + if path.starts_with("/switchover") { 2 * DRAIN_TIMEOUT_MAX } else { Duration::ZERO };
-    send_json((host, port), trust, Request { method: Method::POST, path, token: None, body: Some(body) }, tokens, limit).await
+    send_json((host, port), trust, Request { method: Method::POST, path, token: None, body: Some(body) }, tokens, CHANGE_TIMEOUT)
+        .await
 }
 
-async fn send_json(
+pub(crate) async fn send_json(
     (host, port): (IpAddr, u16),
     trust: &Trust,
     request: Request<'_>,

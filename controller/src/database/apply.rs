@@ -37,7 +37,6 @@ use crate::names::{BadClusterName, ClusterName};
 
 /// An edited connection Secret takes effect within a minute.
 const MAX_REQUEUE: Duration = Duration::from_secs(50);
-const SWITCHOVER_PATH: &str = "/switchover?progress";
 const SUSPENDED_REQUEUE: Duration = Duration::from_secs(15);
 
 /// A failed reconcile. It is retried.
@@ -261,9 +260,7 @@ impl StepContext<'_> {
                     .await
                     .map(drop)?;
             }
-            Step::HandOver { pod, to } => {
-                self.agents.post(pod, SWITCHOVER_PATH, &switchover_request(to.clone())).await.map(drop)?
-            }
+            Step::HandOver { pod, to } => self.agents.switch_over(pod, &switchover_request(to.clone())).await?,
             Step::BringBack { pod, to } => {
                 return Ok(self.agents.post(pod, "/restore", &json!(requests::Restore::from(to.clone()))).await?);
             }
@@ -273,9 +270,7 @@ impl StepContext<'_> {
                     .await
                     .map(drop)?;
             }
-            Step::MakeWay { pod, to } => {
-                self.agents.post(pod, SWITCHOVER_PATH, &switchover_request(Some(to.clone()))).await.map(drop)?
-            }
+            Step::MakeWay { pod, to } => self.agents.switch_over(pod, &switchover_request(Some(to.clone()))).await?,
             Step::Renew { pod, account, told: credentials, keep_s } => {
                 self.rotate_password(pod, *account, credentials, *keep_s).await?
             }

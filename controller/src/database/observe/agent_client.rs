@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use kube::ResourceExt as _;
 use regent_client::{Method, Reply, Request, StatusCode};
 use regent_core::backup::BackupStatus;
+use regent_core::switchover::DRAIN_TIMEOUT_MAX;
 use regent_journal::Reported;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -76,6 +77,13 @@ impl AgentClient {
     /// Sends `POST path` to the agent of `pod`, with the cluster's token.
     pub async fn post(&self, pod: &str, path: &str, body: &Value) -> Result<Value, AgentError> {
         agents::post(self.address(pod)?, self.port, &self.tls_trust, path, body, self.tokens.iter().cloned()).await
+    }
+
+    /// Requests a switchover. The agent answers [`AgentError::NotReady`] while it prepares, and may drain before it accepts.
+    pub(crate) async fn switch_over(&self, pod: &str, body: &Value) -> Result<(), AgentError> {
+        let request = Request { method: Method::POST, path: "/switchover?progress", token: None, body: Some(body) };
+        let (agent, limit) = ((self.address(pod)?, self.port), agents::CHANGE_TIMEOUT + 2 * DRAIN_TIMEOUT_MAX);
+        agents::send_json(agent, &self.tls_trust, request, self.tokens.iter().cloned(), limit).await.map(drop)
     }
 
     /// Sends `request` with the cluster's token, and returns the reply whatever its status is.
