@@ -41,8 +41,9 @@ def create_innodb_tables(db):
         db.sql(f"INSERT INTO {table(name)} SELECT {key.format('n')}, repeat('x', 400) FROM numbers ORDER BY n DIV 64 % 2, n")
         # Only on the primary, so that the same rows have other page numbers there.
         db.sql(f"SET sql_log_bin = 0; ALTER TABLE {table(name)} FORCE")
-    db.sql("CREATE TABLE second (n int PRIMARY KEY, a int, b varchar(400), KEY s (a, b))")
-    db.sql("INSERT INTO second SELECT n, IF(n < 12000, NULL, n), rpad(lpad(n, 5, '0'), 400, 'x') FROM numbers")
+    values = tuple(f"v{n}" for n in range(256))
+    db.sql(f"CREATE TABLE second (n int PRIMARY KEY, a int, b varchar(400), e enum{values}, KEY s (a, b, e))")
+    db.sql("INSERT INTO second SELECT n, IF(n < 12000, NULL, n), rpad(lpad(n, 5, '0'), 400, 'x'), 'v255' FROM numbers")
     db.sql("ALTER TABLE text ADD COLUMN (" + ", ".join(f"c{n} int" for n in range(9)) + ")")
     db.sql(
         "CREATE TABLE old ROW_FORMAT = REDUNDANT SELECT n, repeat('x', 800) w FROM numbers; ALTER TABLE old ADD PRIMARY KEY (n)"
@@ -121,6 +122,19 @@ def test_replicas_follow_the_primarys_cache(cluster, replica):
     else:
         assert re.search("partly warm.* cannot warm app.old.PRIMARY *$", cluster.ctl("warming"), re.MULTILINE)
         assert cluster.db.sql("SELECT @@innodb_buffer_pool_dump_pct") == "25"
+
+
+@pytest.mark.engines("mysql", "mariadb")
+def test_rows_that_cannot_be_read_are_reported(cluster, replica):
+    def rename(old, new):
+        cluster.primary().admin().sql(f"SET sql_log_bin = 0; RENAME TABLE {old} TO {new}")
+
+    rename("day", "night")
+    try:
+        cluster.ctl("config", "set", "warming.enabled=true")
+        wait_for("the report", lambda: "of locked, changed or slow tables" in cluster.ctl("warming"), 60)
+    finally:
+        rename("night", "day")
 
 
 def test_a_switchover_waits_for_its_target(cluster, replica):

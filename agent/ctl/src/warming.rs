@@ -18,7 +18,10 @@ pub(crate) async fn run(client: &Client, output: Output) -> Result<(), Failure> 
 }
 
 fn row(member: &Value) -> [String; 5] {
-    let skipped: Vec<_> = member["skipped_indexes"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let missed = member["missed_bytes"].as_u64().filter(|bytes| *bytes > 0);
+    let missed = missed.map(|bytes| format!("{} of locked, changed or slow tables", tables::bytes(bytes)));
+    let indexes = member["skipped_indexes"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let skipped: Vec<_> = indexes.chain(missed.as_deref()).collect();
     let age = member["completed_at_ms"].as_u64().map(|ms| (UNIX_EPOCH + Duration::from_millis(ms)).elapsed().unwrap_or_default());
     let state = match (member["inactive"].as_str(), member["percent"].as_u64()) {
         (Some(reason), _) => reason.to_owned(),

@@ -30,8 +30,7 @@ pub trait CacheWarmer: Send + Sync {
     /// The queries that bring `part` into a replica's cache.
     async fn plan(&self, host: &dyn Host, part: Part) -> Vec<Load>;
 
-    /// Returns how many bytes came from the disk.
-    async fn load(&self, load: &Load) -> Result<u64, EngineError>;
+    async fn load(&self, load: &Load) -> Result<Loaded, EngineError>;
 }
 
 /// What the primary had cached. Each part is computed on request, so the agent's memory hardly depends on the cache's size.
@@ -62,8 +61,16 @@ pub struct CacheUsage {
 pub enum Part {
     /// InnoDB: scans of key ranges, because page numbers differ between members.
     Scans(Vec<Load>),
-    /// PostgreSQL: the blocks of one file, as a bitmap in hex.
-    Blocks { path: String, block_size: usize, bitmap: String },
+    /// PostgreSQL: one large file, or many small ones.
+    Files(Vec<FileBlocks>),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct FileBlocks {
+    pub(crate) path: String,
+    pub(crate) block_size: usize,
+    /// One bit per block, in hex.
+    pub(crate) bitmap: String,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -72,6 +79,14 @@ pub struct Load {
     pub(crate) sql: String,
     /// How much of the primary's cache it stands for.
     pub bytes: u64,
+}
+
+#[derive(Clone, Copy)]
+#[non_exhaustive]
+pub struct Loaded {
+    pub disk_bytes: u64,
+    /// False if the load timed out, or if its table is locked or has changed.
+    pub is_complete: bool,
 }
 
 /// Joins small queries, so that scattered pages need few round trips.

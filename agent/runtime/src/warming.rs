@@ -60,6 +60,8 @@ pub(crate) struct Status {
     /// What the running or last pass has read from the disk.
     read_bytes: u64,
     skipped_indexes: Vec<String>,
+    /// How much of the hot set the running or last pass could not read.
+    missed_bytes: u64,
     error: Option<String>,
 }
 

@@ -19,7 +19,7 @@ use regent_core::EngineKind;
 
 use super::session::{Call, PersistentConnection, Target};
 use crate::verify::account::CheckAccount;
-use crate::warming::{CacheUsage, CacheWarmer, HotSet, Load, Part, STEP_TIMEOUT};
+use crate::warming::{CacheUsage, CacheWarmer, HotSet, Load, Loaded, Part, STEP_TIMEOUT};
 use crate::{EngineError, Fault, Host};
 
 const USAGE_SQL: &str = "SELECT @@innodb_buffer_pool_size AS size, @@innodb_page_size AS page_size; \
@@ -70,21 +70,22 @@ impl CacheWarmer for Warmer {
         if let Part::Scans(scans) = part { scans } else { Vec::new() }
     }
 
-    async fn load(&self, load: &Load) -> Result<u64, EngineError> {
+    async fn load(&self, load: &Load) -> Result<Loaded, EngineError> {
         let call = Call::new("scan a key range", STEP_TIMEOUT);
         let connection = self.reader.connection(&call).await?;
         let mut session = connection.lock(&call).await?;
         let before = session.row(&call, BYTES_READ_SQL).await?;
-        match session.run(&call, &load.sql).await {
+        let is_complete = match session.run(&call, &load.sql).await {
             Err(failed) if failed.number == 0 => return Err(failed.error),
             // The server's message may quote a key.
             Err(failed) if !SKIPPED_ERRORS.contains(&failed.number) => {
                 return Err(call.error(Fault::Server, format!("the server returned error {}", failed.number)));
             }
-            _ => {}
-        }
+            result => result.is_ok(),
+        };
         let after = session.row(&call, BYTES_READ_SQL).await?;
         let [before, after] = [before, after].map(|row| row.and_then(|row| row.number("Value")).unwrap_or(0));
-        Ok(after.saturating_sub(before))
+        // The counter includes other sessions' reads, so warming yields to them.
+        Ok(Loaded { disk_bytes: after.saturating_sub(before), is_complete })
     }
 }

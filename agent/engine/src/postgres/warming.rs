@@ -10,11 +10,16 @@ use async_trait::async_trait;
 use regent_supervisor::protocol::DataRead;
 
 use super::session::{Call, PersistentConnection, Row, Target, literal};
-use crate::warming::{CacheUsage, CacheWarmer, HotSet, LOAD_BYTES, Load, Part, STEP_TIMEOUT, batches, read_data};
+use crate::warming::{
+    CacheUsage, CacheWarmer, FileBlocks, HotSet, LOAD_BYTES, Load, Loaded, Part, STEP_TIMEOUT, batches, read_data,
+};
 use crate::{EngineError, Host};
 
 /// A region has 2048 blocks, which is 16 MiB. Its bitmap has this size.
 const REGION_BITMAP_BYTES: usize = 256;
+/// Most files are small catalogs. A request and a page cache lookup for each would cost the primary more than all the rest.
+const SMALL_BITMAP_BYTES: usize = 16;
+const SMALL_FILES_PER_PART: usize = 200;
 
 const USAGE_SQL: &str = "SELECT pg_size_bytes(current_setting('shared_buffers')) AS size, \
     buffers_alloc * current_setting('block_size')::bigint AS loaded FROM pg_stat_bgwriter";
@@ -37,7 +42,10 @@ const REGIONS_SQL: &str = "BEGIN READ WRITE; SET LOCAL session_replication_role 
 pub(super) struct Warmer(PersistentConnection);
 
 /// The hottest file comes first.
-struct Files(Vec<File>);
+struct Files {
+    large: Vec<File>,
+    small: Vec<File>,
+}
 
 struct File {
     path: String,
@@ -65,18 +73,22 @@ impl CacheWarmer for Warmer {
     }
 
     async fn plan(&self, host: &dyn Host, part: Part) -> Vec<Load> {
-        let Part::Blocks { path, block_size, bitmap } = part else { return Vec::new() };
-        let mut missing = hex::decode(bitmap).unwrap_or_default();
-        missing.iter_mut().zip(page_cache(host, &path, block_size).await).for_each(|(wanted, cached)| *wanted &= !cached);
-        batches(runs(&missing, block_size as u64).into_iter().map(|(offset, bytes)| Load {
-            sql: format!("SELECT length(pg_read_binary_file({}, {offset}, {bytes}, true)) AS bytes", literal(&path)),
-            bytes,
-        }))
+        let Part::Files(files) = part else { return Vec::new() };
+        let mut loads = Vec::new();
+        for FileBlocks { path, block_size, bitmap } in files {
+            let mut missing = hex::decode(bitmap).unwrap_or_default();
+            missing.iter_mut().zip(page_cache(host, &path, block_size).await).for_each(|(wanted, cached)| *wanted &= !cached);
+            loads.extend(runs(&missing, block_size as u64).into_iter().map(|(offset, bytes)| Load {
+                sql: format!("SELECT length(pg_read_binary_file({}, {offset}, {bytes}, true)) AS bytes", literal(&path)),
+                bytes,
+            }));
+        }
+        batches(loads)
     }
 
-    async fn load(&self, load: &Load) -> Result<u64, EngineError> {
+    async fn load(&self, load: &Load) -> Result<Loaded, EngineError> {
         let rows = self.0.lock(Call::new("read blocks", STEP_TIMEOUT)).await?.rows(&load.sql).await?;
-        Ok(rows.iter().filter_map(|row| row.parse::<u64>("bytes")).sum())
+        Ok(Loaded { disk_bytes: rows.iter().filter_map(|row| row.parse::<u64>("bytes")).sum(), is_complete: true })
     }
 }
 
@@ -94,20 +106,34 @@ impl Files {
             });
             files[position].regions.extend(row.parse("region").zip(hex::decode(row.text("bitmap")).ok()));
         }
-        Self(files)
+        let (small, large) = files.into_iter().partition(File::is_small);
+        Self { large, small }
+    }
+}
+
+impl File {
+    fn is_small(&self) -> bool {
+        matches!(&self.regions[..], [(0, bitmap)] if bitmap.len() <= SMALL_BITMAP_BYTES)
+    }
+
+    fn with_blocks(&self, bitmap: &[u8]) -> FileBlocks {
+        FileBlocks { path: self.path.clone(), block_size: self.block_size, bitmap: hex::encode(bitmap) }
     }
 }
 
 #[async_trait]
 impl HotSet for Files {
     fn part_count(&self) -> usize {
-        self.0.len()
+        self.large.len() + self.small.len().div_ceil(SMALL_FILES_PER_PART)
     }
 
     async fn part(&self, host: &dyn Host, number: usize) -> Option<Part> {
-        let File { path, block_size, regions } = self.0.get(number)?;
-        let bitmap = hex::encode(hot_blocks(regions, &page_cache(host, path, *block_size).await));
-        Some(Part::Blocks { path: path.clone(), block_size: *block_size, bitmap })
+        if let Some(file) = self.large.get(number) {
+            let hot = hot_blocks(&file.regions, &page_cache(host, &file.path, file.block_size).await);
+            return Some(Part::Files(vec![file.with_blocks(&hot)]));
+        }
+        let files = self.small.chunks(SMALL_FILES_PER_PART).nth(number - self.large.len())?;
+        Some(Part::Files(files.iter().map(|file| file.with_blocks(&file.regions[0].1)).collect()))
     }
 
     fn skipped(&self) -> &[String] {

@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use regent_core::{EngineKind, MemberId};
 use regent_engine::traits::DatabaseEngine;
-use regent_engine::warming::{CacheWarmer, Load, Part};
+use regent_engine::warming::{CacheWarmer, Load, Loaded, Part};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::source::{self, Query, Summary};
-use super::{CHECK_INTERVAL, pace};
+use super::{CHECK_INTERVAL, Status, pace};
 use crate::operations::peer::{self, Request};
 use crate::shared::Shared;
 
@@ -50,7 +50,7 @@ pub(super) async fn repeat(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, pr
     }
 }
 
-/// Returns the pause before the next pass. `last_list` is the ID of the last list that was read, and when.
+/// Returns the pause before the next pass. `last_list` is the ID of the last list that was read whole, and when.
 async fn run_if_needed(
     shared: &Arc<Shared>,
     engine: &dyn DatabaseEngine,
@@ -62,14 +62,16 @@ async fn run_if_needed(
     if !is_demanded && last_list.is_some_and(|(id, at)| id == list.id && at.elapsed() < pace::REFRESH_INTERVAL) {
         return Ok(pace::INTERVAL_MIN);
     }
-    shared.warming.update(|status| (status.read_bytes, status.skipped_indexes, status.error) = (0, list.skipped, None));
+    shared.warming.update(|status| {
+        *status = Status { completed_at_ms: status.completed_at_ms, skipped_indexes: list.skipped, ..Status::default() };
+    });
     let warmer = engine.cache_warmer().context("this member has no cache")?;
     let has_pool = engine.kind() != EngineKind::Postgres && list.parts > 0;
     let pool_bytes = if has_pool { Some(warmer.usage().await?.size_bytes) } else { None };
     let (second_reads, primary_time, checking_time) = Default::default();
     let mut pass = Pass { shared, primary, warmer, pool_bytes, second_reads, primary_time, checking_time };
     pass.run(list.parts).await?;
-    *last_list = Some((list.id, Instant::now()));
+    *last_list = (shared.warming.state.borrow().status.missed_bytes == 0).then(|| (list.id, Instant::now()));
     shared.warming.update(|status| status.completed_at_ms = Some(regent_node::clock::wall_ms()));
     Ok(pace::rest(pass.primary_time, pass.checking_time))
 }
@@ -104,8 +106,11 @@ impl Pass<'_> {
         while self.is_lagging() {
             sleep(CHECK_INTERVAL).await;
         }
-        if self.read(&load).await? > 0 && self.pool_bytes.is_some() {
+        let loaded = self.read(&load).await?;
+        if loaded.disk_bytes > 0 && self.pool_bytes.is_some() {
             self.second_reads.push_back((Instant::now() + SECOND_READ_DELAY, load));
+        } else {
+            self.count_missed(&load, loaded);
         }
         // Pages that were read once have 37 % of the pool.
         self.read_again(self.pool_bytes.unwrap_or(0) / 8).await
@@ -118,20 +123,28 @@ impl Pass<'_> {
             && let Some((due, load)) = self.second_reads.pop_front()
         {
             sleep_until(due).await;
-            self.read(&load).await?;
+            let loaded = self.read(&load).await?;
+            self.count_missed(&load, loaded);
             pending -= load.bytes;
         }
         Ok(())
     }
 
-    async fn read(&mut self, load: &Load) -> anyhow::Result<u64> {
+    async fn read(&mut self, load: &Load) -> anyhow::Result<Loaded> {
         let (warming, started) = (&self.shared.warming, Instant::now());
-        let (bytes, took) = (self.warmer.load(load).await?, started.elapsed());
+        let loaded = self.warmer.load(load).await?;
+        let (bytes, took) = (loaded.disk_bytes, started.elapsed());
         self.checking_time += if bytes == 0 { took } else { Duration::ZERO };
         warming.update(|status| status.read_bytes += bytes);
         sleep(pace::after_load(bytes, took, self.shared.switchover_policy().warming_bytes_per_second, warming.is_demanded()))
             .await;
-        Ok(bytes)
+        Ok(loaded)
+    }
+
+    fn count_missed(&self, load: &Load, loaded: Loaded) {
+        if !loaded.is_complete {
+            self.shared.warming.update(|status| status.missed_bytes += load.bytes);
+        }
     }
 
     fn is_lagging(&self) -> bool {

@@ -62,7 +62,9 @@ impl Branches {
             .map(|index| Subtree { page: index.root, index: Arc::new(index), expected: None, start: None, end: None })
             .collect();
         let mut found = Self { cached, branches: Vec::new(), skipped: Vec::new() };
-        while let Some(subtree) = pending.pop().filter(|_| found.branches.len() < BRANCHES_MAX) {
+        while found.branches.len() < BRANCHES_MAX
+            && let Some(subtree) = pending.pop()
+        {
             if matches!(subtree.expected, Some((_, 1))) {
                 found.branches.push(subtree);
                 continue;
@@ -83,6 +85,7 @@ impl Branches {
                 None => found.skipped.push(subtree.index.label.clone()),
             }
         }
+        found.skipped.extend(pending.iter().map(|subtree| subtree.index.label.clone()));
         found.skipped.sort();
         found.skipped.dedup();
         found

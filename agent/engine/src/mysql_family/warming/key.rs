@@ -54,6 +54,7 @@ impl Column {
             "datetime" => (Format::DateTime, Fixed(5 + fraction)),
             "timestamp" => (Format::Timestamp, Fixed(4 + fraction)),
             "uuid" => (Format::Uuid, Fixed(16)),
+            "enum" if row.text("column_type").split("','").count() > 255 => (Format::Opaque, Fixed(2)),
             "enum" | "year" => (Format::Opaque, Fixed(1)),
             "time" => (Format::Opaque, Fixed(3 + fraction)),
             "float" => (Format::Opaque, Fixed(4)),
