@@ -27,8 +27,8 @@ pub trait CacheWarmer: Send + Sync {
     /// Lists the primary's cache.
     async fn list(&self, host: &dyn Host) -> Result<Box<dyn HotSet>, EngineError>;
 
-    /// The queries that bring `part` into a replica's cache.
-    async fn plan(&self, host: &dyn Host, part: Part) -> Vec<Load>;
+    /// The queries that bring `part` into a replica's cache. If it `is_urgent`, they may leave out what is cached already.
+    async fn plan(&self, host: &dyn Host, part: Part, is_urgent: bool) -> Vec<Load>;
 
     async fn load(&self, load: &Load) -> Result<Loaded, EngineError>;
 }

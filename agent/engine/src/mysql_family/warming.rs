@@ -66,7 +66,7 @@ impl CacheWarmer for Warmer {
         Ok(Box::new(hot_set::Branches::find(host, cached, indexes).await))
     }
 
-    async fn plan(&self, _: &dyn Host, part: Part) -> Vec<Load> {
+    async fn plan(&self, _: &dyn Host, part: Part, _: bool) -> Vec<Load> {
         if let Part::Scans(scans) = part { scans } else { Vec::new() }
     }
 

@@ -5,6 +5,7 @@
 //! A replica reads it into its page cache, from which the shared buffers fill at the speed of memory.
 
 use std::collections::HashMap;
+use std::iter::repeat;
 
 use async_trait::async_trait;
 use regent_supervisor::protocol::DataRead;
@@ -72,23 +73,25 @@ impl CacheWarmer for Warmer {
         Ok(Box::new(Files::parse(&session.rows(REGIONS_SQL).await?)))
     }
 
-    async fn plan(&self, host: &dyn Host, part: Part) -> Vec<Load> {
+    async fn plan(&self, host: &dyn Host, part: Part, is_urgent: bool) -> Vec<Load> {
         let Part::Files(files) = part else { return Vec::new() };
-        let mut loads = Vec::new();
-        for FileBlocks { path, block_size, bitmap } in files {
-            let mut missing = hex::decode(bitmap).unwrap_or_default();
-            missing.iter_mut().zip(page_cache(host, &path, block_size).await).for_each(|(wanted, cached)| *wanted &= !cached);
-            loads.extend(runs(&missing, block_size as u64).into_iter().map(|(offset, bytes)| Load {
-                sql: format!("SELECT length(pg_read_binary_file({}, {offset}, {bytes}, true)) AS bytes", literal(&path)),
-                bytes,
-            }));
+        let (mut loads, mut refreshes) = (Vec::new(), Vec::new());
+        for file in files {
+            let wanted = hex::decode(&file.bitmap).unwrap_or_default();
+            let cached = page_cache(host, &file.path, file.block_size).await.into_iter().chain(repeat(0));
+            let (missing, present): (Vec<_>, Vec<_>) =
+                wanted.iter().zip(cached).map(|(wanted, cached)| (wanted & !cached, wanted & cached)).unzip();
+            loads.extend(reads(&file, &missing, "disk_bytes"));
+            if !is_urgent {
+                refreshes.extend(reads(&file, &present, "cached_bytes"));
+            }
         }
-        batches(loads)
+        batches(loads.into_iter().chain(refreshes))
     }
 
     async fn load(&self, load: &Load) -> Result<Loaded, EngineError> {
         let rows = self.0.lock(Call::new("read blocks", STEP_TIMEOUT)).await?.rows(&load.sql).await?;
-        Ok(Loaded { disk_bytes: rows.iter().filter_map(|row| row.parse::<u64>("bytes")).sum(), is_complete: true })
+        Ok(Loaded { disk_bytes: rows.iter().filter_map(|row| row.parse::<u64>("disk_bytes")).sum(), is_complete: true })
     }
 }
 
@@ -139,6 +142,14 @@ impl HotSet for Files {
     fn skipped(&self) -> &[String] {
         &[]
     }
+}
+
+/// Linux first evicts pages that were read only once, such as when a promoted server's backends need memory. So these read twice.
+fn reads(file: &FileBlocks, bitmap: &[u8], column: &str) -> impl Iterator<Item = Load> {
+    runs(bitmap, file.block_size as u64).into_iter().map(move |(offset, bytes)| {
+        let read = format!("length(pg_read_binary_file({}, {offset}, {bytes}, true))", literal(&file.path));
+        Load { sql: format!("SELECT {read} AS {column}, {read}"), bytes }
+    })
 }
 
 /// Empty if it is unknown. The primary then lists only its shared buffers, and a replica reads every listed block.

@@ -91,7 +91,7 @@ impl Pass<'_> {
             self.primary_time += took;
             // A smaller pool than the primary's would only evict what it has just read.
             let Some(part) = part.filter(|_| self.pool_bytes.is_none_or(|pool| bytes < pool)) else { continue };
-            let loads = self.warmer.plan(self.shared.host(), part).await;
+            let loads = self.warmer.plan(self.shared.host(), part, self.shared.warming.is_demanded()).await;
             let count = loads.len();
             for (done, load) in loads.into_iter().enumerate() {
                 self.shared.warming.update(|status| status.percent = Some(100 * (number * count + done) / (parts * count)));
