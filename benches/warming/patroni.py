@@ -30,6 +30,10 @@ class Patroni(HostCluster):
                 host.start(name)
         self.client(self.wait_healthy()).sql("CREATE DATABASE app", "postgres")
 
+    @classmethod
+    def unmount(cls) -> None:
+        run("umount", "--lazy", f"{cls.root}{WORK}")
+
     def _command(self, host: Host, *words: str) -> list[str | Path]:
         return ["chroot", "--userspec=65534:65534", self.root, "env", "-i", "PATH=/usr/bin", f"HOME={host.home}", *words]
 

@@ -17,8 +17,10 @@ from traffic import Traffic
 SCALE, READ_IOPS = positive("SCALE", 1), positive("READ_IOPS", 300)
 CACHE_MB, HOT_ROWS, BATCH = 64 * SCALE, 32_000 * SCALE, 4000
 PARAMETERS = {"shared_buffers": f"{CACHE_MB // 4}MB"} if POSTGRES else {"innodb_buffer_pool_size": f"{CACHE_MB}M"}
-# The private and kernel memory of sysbench's PostgreSQL backends.
-BACKENDS_MB = 48
+# PostgreSQL's memory beside its caches: sysbench's backends, other shared memory, and the WAL segment that a promotion copies.
+OVERHEAD_MB = 80
+# The shortest time between two passes, in seconds.
+REST_MIN = 10
 VOLUME = f"{3 + 2 * SCALE}g"
 
 
@@ -37,7 +39,7 @@ def test_regent(results):
     with started(3, PARAMETERS, VOLUME) as cluster:
         cluster.configure("warming.enabled=false")
         load(cluster)
-        results["primary_cpu_ms_per_pass"] = cost_of_a_pass(cluster)
+        results["cost_of_a_pass"] = cost_of_a_pass(cluster)
         for number, event in enumerate(("switchover", "crash")):
             measure(cluster, "warming on", event, number, results)
         cluster.configure("warming.enabled=false")
@@ -51,6 +53,7 @@ def test_patroni(results):
         load(cluster)
         for number, event in enumerate(("switchover", "crash")):
             measure(cluster, "Patroni", event, number, results)
+    Patroni.unmount()
 
 
 def load(cluster):
@@ -93,15 +96,20 @@ def cost_of_a_pass(cluster):
     """The CPU time of the primary's agent, supervisor and server for one list and two replicas, without clients."""
     primary = cluster.wait_healthy()
     heat(cluster, primary, range(6 * HOT_ROWS, 7 * HOT_ROWS))
-    before = primary.cpu_seconds()
-    time.sleep(10)
-    idle = (primary.cpu_seconds() - before) / 10
+    before, began = primary.cpu_seconds(), time.time()
+    for _ in range(8):
+        # Like `wait_for_pass`, whose requests are no cost of warming.
+        cluster.ctl("warming")
+        time.sleep(2)
+    idle = (primary.cpu_seconds() - before) / (time.time() - began)
     cluster.configure("warming.enabled=true")
     before, began = primary.cpu_seconds(), time.time()
     wait_for_pass(cluster)
-    cost_ms = round(1000 * (primary.cpu_seconds() - before - idle * (time.time() - began)))
-    step(f"a pass of {time.time() - began:.0f} s cost the primary {cost_ms} ms of CPU beyond its idle {idle:.1%}")
-    return cost_ms
+    seconds = time.time() - began
+    cost = primary.cpu_seconds() - before - idle * seconds
+    figures = {"cpu_ms": round(1000 * cost), "seconds": round(seconds), "core_%_max": round(100 * cost / (seconds + REST_MIN), 2)}
+    step(f"beyond its idle {idle:.1%} of a core, a pass cost the primary {figures}")
+    return figures
 
 
 def measure(cluster, product, event, number, results):
@@ -109,7 +117,7 @@ def measure(cluster, product, event, number, results):
     with ExitStack() as stack:
         for host in cluster.hosts:
             # InnoDB bypasses the page cache.
-            stack.enter_context(host.page_cache(CACHE_MB * 3 // 4 + BACKENDS_MB if POSTGRES else None))
+            stack.enter_context(host.page_cache(CACHE_MB + OVERHEAD_MB if POSTGRES else None))
             if host is not old:
                 stack.enter_context(host.read_iops(READ_IOPS))
         read_before = {host: host.bytes_read() for host in cluster.hosts if host is not old}

@@ -132,11 +132,11 @@ class Host:
 
     @contextmanager
     def page_cache(self, megabytes: int | None) -> Iterator[None]:
-        """Drops the volume's large files from the page cache, and leaves it this much beside the processes' own memory."""
+        """Drops the volume's large files from the page cache, and allows this much beside the processes' private memory."""
         run("sync", "--file-system", self.volume)
         run("find", self.volume, "-ignore_readdir_race", "-size", "+1M", "-exec", "dd", "if={}", "iflag=nocache", "count=0", ";")
         used = dict(map(str.split, (self.groups["memory"] / "memory.stat").read_text().splitlines()))
-        limit = -1 if megabytes is None else int(used["rss"]) + int(used["shmem"]) + (megabytes << 20)
+        limit = -1 if megabytes is None else int(used["rss"]) + (megabytes << 20)
         with self._limit("memory", "limit_in_bytes", str(limit), "-1"):
             yield
 
