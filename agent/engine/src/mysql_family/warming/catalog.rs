@@ -20,8 +20,8 @@ pub(super) struct Index {
     pub(super) root: u32,
     /// The index's name in messages.
     pub(super) label: String,
-    /// The `FROM` clause that reads only this index.
-    pub(super) from: String,
+    /// A query that reads only this index, without its `WHERE` clause.
+    pub(super) select: String,
     /// The fields of its node pointers. Empty if they are not supported.
     pub(super) columns: Vec<Column>,
 }
@@ -61,7 +61,8 @@ async fn indexes_of(session: &mut Session, space: &Row, roots: &[Root<'_>]) -> R
     let sql = format!(
         "SELECT index_name, column_name, collation, sub_part FROM information_schema.statistics {filter} ORDER BY seq_in_index; \
          SELECT column_name, data_type, column_type, is_nullable, character_set_name, character_octet_length, \
-         character_maximum_length, datetime_precision, numeric_precision, numeric_scale FROM information_schema.columns {filter}"
+         character_maximum_length, datetime_precision, numeric_precision, numeric_scale, extra \
+         FROM information_schema.columns {filter}"
     );
     let rows = session.rows(&Call::new("describe an index", STEP_TIMEOUT), &sql).await?;
     let partition = partition.map(|name| format!(" PARTITION ({})", identifier(name))).unwrap_or_default();
@@ -71,11 +72,28 @@ async fn indexes_of(session: &mut Session, space: &Row, roots: &[Root<'_>]) -> R
         path: space.text("path").trim_start_matches("./").to_owned(),
         root: root.page,
         label: format!("{database}.{table}.{}", root.name),
-        from: format!("{}.{}{partition} FORCE INDEX ({})", identifier(database), identifier(table), identifier(root.name)),
+        select: format!(
+            "SELECT {} FROM {}.{}{partition} FORCE INDEX ({})",
+            aggregate(&rows, root),
+            identifier(database),
+            identifier(table),
+            identifier(root.name)
+        ),
         columns: key_columns(&rows, root.name, clustered).unwrap_or_default(),
     };
     // Without columns, this is one of InnoDB's internal tables.
     Ok(roots.iter().filter(|_| !rows.is_empty()).map(index).collect())
+}
+
+/// With stale statistics, MySQL scans all of an index that covers the query. So a scan of the rows also names a column outside the
+/// key. For `COUNT(*)`, MySQL may choose another index.
+fn aggregate(rows: &[Row], root: &Root<'_>) -> String {
+    let is_key =
+        |name: &str| rows.iter().any(|row| row.optional("index_name") == Some(root.name) && row.text("column_name") == name);
+    // A BLOB would be read from other pages, and a virtual column would be computed.
+    let plain = rows.iter().filter(|row| Column::parse(row, false).is_some() && !row.text("extra").contains("VIRTUAL"));
+    let other = plain.map(|row| row.text("column_name")).find(|name| root.is_clustered && !is_key(name));
+    other.map_or_else(|| "SUM(1)".to_owned(), |name| format!("SUM(LENGTH({}))", identifier(name)))
 }
 
 /// Splits `database/table#p#partition#sp#subpartition`.

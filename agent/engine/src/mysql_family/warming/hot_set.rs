@@ -137,9 +137,7 @@ impl HotSet for Branches {
         let leaves = if node.level == 0 { vec![0] } else { self.cached_children(branch, &node) };
         let scan = |run: &[usize]| {
             let [start, end] = [run[0], run[0] + run.len()].map(|child| branch.boundary(&node, child));
-            // For `COUNT(*)`, MySQL may choose another index.
-            let sql =
-                format!("SELECT SUM(1) FROM {} WHERE {}", branch.index.from, range_condition(&branch.index.columns, start, end));
+            let sql = format!("{} WHERE {}", branch.index.select, range_condition(&branch.index.columns, start, end));
             Load { sql, bytes: run.len() as u64 * page_size }
         };
         let runs =
