@@ -244,7 +244,7 @@ rows:
   - name: upgrade/builds
     needs: [root, micromamba]
     seconds: 360
-    run: chaos/data/run.sh $ENGINE test_builds.py
+    run: chaos/data/run.sh $ENGINE test_builds.py && chaos/proxy/run.sh $ENGINE test_neighbours.py
   - name: upgrade/mysql-8.4
     engines: [mysql]
     needs: [root, micromamba]
