@@ -5,7 +5,7 @@
 #   benches/warming/run.sh ENGINE [PYTEST-ARGUMENT…]
 #
 #   SCALE        multiplies 64 MB of cache, 320 MB of rows and 32 MB of hot rows (default 1); 10 needs 30 GB of free space
-#   READ_IOPS    the limit of each volume (default 300)
+#   READ_IOPS    the limit of each volume (default 300); keep it well below the 2,800 queries a second
 #   REBUILD      0 skips the rebuild of the table
 #   REPORT       file for the figures as JSON; benches/warming/plot.py draws such files
 #   REGENT_BIN   the agent; regentctl lies beside it

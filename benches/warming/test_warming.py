@@ -39,12 +39,14 @@ def test_regent(results):
     with started(3, PARAMETERS, VOLUME) as cluster:
         cluster.configure("warming.enabled=false")
         load(cluster)
-        results["cost_of_a_pass"] = cost_of_a_pass(cluster)
+        cluster.configure("warming.enabled=true")
         for number, event in enumerate(("switchover", "crash")):
             measure(cluster, "warming on", event, number, results)
         cluster.configure("warming.enabled=false")
         for number, event in enumerate(("switchover", "crash"), 2):
             measure(cluster, "warming off", event, number, results)
+        # Last, because the servers flush for minutes after the load.
+        results["cost_of_a_pass"] = cost_of_a_pass(cluster)
 
 
 @pytest.mark.engines("postgres")
@@ -92,21 +94,28 @@ def wait_for_pass(cluster):
     wait_for("a pass on each replica", is_done, seconds=1200, pause=2)
 
 
+def idle_cpu(cluster, primary):
+    before, began = primary.cpu_seconds(), time.time()
+    for _ in range(6):
+        # Like `wait_for_pass`, whose requests are no cost of warming.
+        cluster.ctl("warming")
+        time.sleep(2)
+    return (primary.cpu_seconds() - before) / (time.time() - began)
+
+
 def cost_of_a_pass(cluster):
     """The CPU time of the primary's agent, supervisor and server for one list and two replicas, without clients."""
     primary = cluster.wait_healthy()
     heat(cluster, primary, range(6 * HOT_ROWS, 7 * HOT_ROWS))
-    before, began = primary.cpu_seconds(), time.time()
-    for _ in range(8):
-        # Like `wait_for_pass`, whose requests are no cost of warming.
-        cluster.ctl("warming")
-        time.sleep(2)
-    idle = (primary.cpu_seconds() - before) / (time.time() - began)
+    idle = idle_cpu(cluster, primary)
     cluster.configure("warming.enabled=true")
     before, began = primary.cpu_seconds(), time.time()
     wait_for_pass(cluster)
-    seconds = time.time() - began
-    cost = primary.cpu_seconds() - before - idle * seconds
+    seconds, used = time.time() - began, primary.cpu_seconds() - before
+    cluster.configure("warming.enabled=false")
+    # The lower baseline never flatters the cost.
+    idle = min(idle, idle_cpu(cluster, primary))
+    cost = used - idle * seconds
     figures = {"cpu_ms": round(1000 * cost), "seconds": round(seconds), "core_%_max": round(100 * cost / (seconds + REST_MIN), 2)}
     step(f"beyond its idle {idle:.1%} of a core, a pass cost the primary {figures}")
     return figures
