@@ -7,7 +7,7 @@ pub const HELP: &str = "\
 Explores the models of Regent's protocol. Exit code 0: everything within the bounds was seen and nothing is broken; 1: a
 counter-example, or too many states; 2: wrong arguments.
 
-  --part data|lease      one model only
+  --part NAME            one model only: data, lease or fencing
   --members N            2 (and a witness) to 4 members                        data
   --writes N             writes of clients                                     data
   --epochs N             the newest epoch                                      both
@@ -24,7 +24,9 @@ counter-example, or too many states; 2: wrong arguments.
   --states N             give up after so many states (default 100 million)
   --progress             also ask whether the cluster can become well again from everywhere
   --json                 one JSON object a model
-  --list                 the safeguards";
+  --list                 the safeguards
+
+In the fencing model, --ballots limits the fencing attempts, and --versions the Raft entries.";
 
 const DEFAULT_MAX_STATES: usize = 100_000_000;
 

@@ -10,6 +10,7 @@
 pub mod arguments;
 pub mod data;
 pub mod explore;
+pub mod fencing;
 mod fingerprint;
 pub mod lease;
 pub mod options;
@@ -22,11 +23,12 @@ pub use lease::LeaseModel;
 pub use options::Bounds;
 pub use safeguard::{Part, Safeguard, Safeguards};
 
-/// Explores the data model or the lease model, as `part` selects.
+/// Explores the model that `part` selects.
 #[must_use]
 pub fn check(part: Part, bounds: Bounds, safeguards: Safeguards, limits: Limits) -> Outcome {
     match part {
         Part::Data => explore(&DataModel { bounds, safeguards }, limits),
+        Part::Fencing => explore(&fencing::FencingModel { bounds, safeguards }, limits),
         Part::Lease => explore(&LeaseModel { bounds, safeguards }, limits),
     }
 }

@@ -25,7 +25,7 @@ fn run(arguments: &Arguments) -> ExitCode {
     }
     if arguments.list_safeguards {
         for safeguard in Safeguard::ALL {
-            println!("{:32} {:5} {}", safeguard.name(), safeguard.part().name(), safeguard.description().trim());
+            println!("{:32} {:7} {}", safeguard.name(), safeguard.part().name(), safeguard.description().trim());
         }
         return ExitCode::SUCCESS;
     }
@@ -33,7 +33,7 @@ fn run(arguments: &Arguments) -> ExitCode {
     let log_every = (!arguments.json).then_some(LOG_EVERY);
     let limits = Limits { max_states: arguments.max_states, check_liveness: arguments.check_liveness, log_every };
     let mut passed = true;
-    for part in [Part::Data, Part::Lease] {
+    for part in Part::ALL {
         if arguments.part.is_some_and(|only| only != part) {
             continue;
         }

@@ -50,6 +50,8 @@ pub enum Part {
     Data,
     /// [`crate::lease`].
     Lease,
+    /// [`crate::fencing`].
+    Fencing,
 }
 
 safeguards! {
@@ -157,6 +159,20 @@ safeguards! {
     NoResumeAfterProposal "no-resume-after-proposal" Lease [crashes = 0];
     /// A sole voter's supervisor enforces the lease again before another member votes.
     FenceBeforeSecondVoter "fence-before-second-voter" Lease [crashes = 0, sole_voter = true];
+    /// A member takes over only after a fence device has confirmed that its peer is off.
+    OffIsConfirmed "off-is-confirmed" Fencing [client_visible_only = true];
+    /// A member that has booted may not fence until its peer has answered.
+    BootDisarms "boot-disarms" Fencing [client_visible_only = true];
+    /// The peer's answer counts only if the member's Raft log has the peer's last takeover.
+    ArmingNeedsCurrentLog "arming-needs-current-log" Fencing [client_visible_only = true];
+    /// The answer of a peer that is fencing does not count.
+    FencerArmsNobody "fencer-arms-nobody" Fencing [client_visible_only = true];
+    /// A restarted agent may fence only if its Raft log still has the term in which its peer answered.
+    ArmingNamesTerm "arming-names-term" Fencing [client_visible_only = true];
+    /// A takeover checks again that the member has not begun to give up its vote.
+    TakeoverRechecksVoters "takeover-rechecks-voters" Fencing [client_visible_only = true];
+    /// A replica does not fence if its Raft log has a `Degraded` entry, even one that is not known to be committed.
+    UnappliedEntriesCount "unapplied-entries-count" Fencing [];
 }
 
 /// A bit mask of the enabled safeguards.
@@ -178,18 +194,21 @@ impl Safeguards {
 }
 
 impl Part {
+    pub const ALL: [Self; 3] = [Self::Data, Self::Lease, Self::Fencing];
+
     /// Its name on the command line: `--part NAME`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Data => "data",
             Self::Lease => "lease",
+            Self::Fencing => "fencing",
         }
     }
 
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Data, Self::Lease].into_iter().find(|part| part.name() == name)
+        Self::ALL.into_iter().find(|part| part.name() == name)
     }
 }
 

@@ -10,6 +10,8 @@ const LOST_WRITE: &str = "no_acknowledged_write_is_lost";
 const TWO_WRITERS: &str = "one_writer";
 const UNFENCED: &str = "the_old_epoch_is_fenced";
 const STUCK: &str = "can_become_well_again";
+const BOTH_CONTINUE: &str = "at_most_one_side_continues";
+const STALE_FENCER: &str = "a_stale_member_never_fences";
 const ACK_OUTSIDE_SET: &str = "only_the_set_can_acknowledge";
 
 fn assert_violates(safeguard: Safeguard, predicate: &str) {
@@ -101,4 +103,12 @@ controls! {
     the_lease_of_a_later_epoch_must_not_resume_a_server: ResumeInSameEpoch => UNFENCED;
     a_server_that_resumes_after_a_proposed_promotion_outlives_its_epoch: NoResumeAfterProposal => UNFENCED;
     a_former_sole_voter_that_is_never_fenced_outlives_its_epoch: FenceBeforeSecondVoter => UNFENCED;
+    // 12: two members with power fencing.
+    takeover_without_confirmation_splits_the_cluster: OffIsConfirmed => BOTH_CONTINUE;
+    fencing_after_a_boot_splits_the_cluster: BootDisarms => BOTH_CONTINUE;
+    arming_with_an_old_raft_log_splits_the_cluster: ArmingNeedsCurrentLog => BOTH_CONTINUE;
+    arming_during_the_peers_takeover_splits_the_cluster: FencerArmsNobody => BOTH_CONTINUE;
+    arming_that_outlives_unflushed_entries_splits_the_cluster: ArmingNamesTerm => BOTH_CONTINUE;
+    takeover_after_giving_up_the_vote_splits_the_cluster: TakeoverRechecksVoters => BOTH_CONTINUE;
+    ignoring_unapplied_entries_lets_a_stale_replica_fence: UnappliedEntriesCount => STALE_FENCER;
 }

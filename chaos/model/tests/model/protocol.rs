@@ -55,6 +55,11 @@ fn a_cluster_that_grows_from_a_sole_voter_has_one_writer() {
 }
 
 #[test]
+fn at_most_one_of_two_members_with_power_fencing_continues() {
+    assert!(assert_invariants_hold(Part::Fencing, Bounds { ballots: 2, sync_versions: 3, ..Bounds::small() }).states > 10_000);
+}
+
+#[test]
 fn exploration_is_deterministic() {
     let run = || {
         let safeguard = Safeguard::ShrinkOnServerFirst;
