@@ -38,6 +38,7 @@ pub use choice::{Candidate, Verdict, choose};
 pub use events::{Input, Output};
 pub(crate) use replacement::Replacement;
 pub use reports::LastReport;
+pub(crate) use silence::SERVER_ALIVE_MARGIN;
 
 pub use crate::compat::names::coordinator::*;
 use crate::ids::{Ballot, Epoch, MemberId, Nonce};

@@ -42,6 +42,7 @@ pub mod mounts;
 pub mod pace;
 pub mod pod_env;
 pub mod position;
+pub mod power_fencing;
 pub mod preflight;
 pub mod quorum_loss;
 pub mod reason;

@@ -56,6 +56,14 @@ reasons! {
         "Check the agent and its peer port.";
     QuorumLost: "The agent reaches no majority of the voters, so no lease can be renewed.",
         "Start the missing members, or repair the network. If they are permanently lost, see `regentctl recover --help`.";
+    FencingFailed: "The other of two members is unreachable, and no fence device confirms that it is off. Nothing is promoted.",
+        "Repair the network. Or power that host off yourself, and run `regentctl fencing confirm MEMBER`.";
+    TakeoverUnsafe: "The other of two members is unreachable, and this one may lack acknowledged writes or cannot serve.",
+        "Start the other host, or repair the network.";
+    FencingNotReady: "This member would not continue if the other of two members were lost.",
+        "Wait until the replica is synchronous. Otherwise remove the cause that `regentctl fencing` shows.";
+    FenceDeviceFailed: "A fence device does not answer, or reports a wrong power state.",
+        "Check the device and its entry in the fencing file. After a change, run `systemctl reload regent-agent`.";
     NoPrimary: "No member runs a writable server.",
         "Wait for the promotion. If none follows, `regentctl list` shows what prevents it.";
     LeaseExpired: "The primary could not renew its lease.",

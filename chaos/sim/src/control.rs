@@ -65,11 +65,17 @@ pub enum Control {
     ResumedWithoutLease,
     /// Every primary is exempt from fencing, as if it were the sole voter.
     ExemptBesideOtherVoters,
+    /// A fence device reports a power-off that did not happen.
+    PowerOffNotVerified,
+    /// A member does not notice that its host has been off, and may fence at once.
+    ArmingSurvivesBoot,
+    /// A replica fences although the primary commits without it.
+    DegradedReplicaFences,
 }
 
 impl Control {
     /// The controls whose violations are frequent enough that the tests must detect them.
-    pub const DETECTED_BY_TESTS: [Self; 27] = [
+    pub const DETECTED_BY_TESTS: [Self; 30] = [
         Self::AcknowledgesOutsideTheSet,
         Self::RecordForgotten,
         Self::ReconnectsByItself,
@@ -97,6 +103,9 @@ impl Control {
         Self::SuspensionNotVerified,
         Self::ResumedWithoutLease,
         Self::ExemptBesideOtherVoters,
+        Self::PowerOffNotVerified,
+        Self::ArmingSurvivesBoot,
+        Self::DegradedReplicaFences,
     ];
 
     /// Whether this control weakens only the lease. An `async` cluster relies on the lease alone, so it fails soonest.

@@ -35,6 +35,9 @@ struct Arguments {
     /// Inject only stalls that a cluster with default timings must ride through.
     #[arg(long)]
     stalls: bool,
+    /// Run two members with power fencing.
+    #[arg(long, conflicts_with = "members")]
+    power_fencing: bool,
     /// Switch a safeguard off.
     #[arg(long)]
     control: Option<Control>,
@@ -50,6 +53,9 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
     let mut options = if arguments.stalls { Options::with_stalls(seed) } else { Options::from_seed(seed) };
     if let Some(members) = arguments.members {
         (options.database_count, options.witness) = (members, members == 2);
+    }
+    if arguments.power_fencing {
+        options = options.with_power_fencing();
     }
     if let Some(steps) = arguments.steps {
         options.fault_duration = steps * regent_sim::clock::MS;

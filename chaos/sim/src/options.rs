@@ -24,6 +24,8 @@ pub struct Options {
     pub database_count: usize,
     /// Whether there is also a witness.
     pub witness: bool,
+    /// Two members without a witness switch each other off.
+    pub power_fencing: bool,
     /// The engine whose GTID format is simulated.
     pub engine: EngineKind,
     /// With `Async`, only the lease prevents two writers.
@@ -67,6 +69,7 @@ impl Options {
             database_count,
             witness,
             engine,
+            power_fencing: false,
             durability,
             memory_acks: (seed / 10) % 3 == 2,
             stall_tolerance_ms: if seed % 7 < 3 { 1000 } else { 0 },
@@ -94,6 +97,11 @@ impl Options {
         }
     }
 
+    #[must_use]
+    pub fn with_power_fencing(self) -> Self {
+        Self { power_fencing: true, database_count: 2, witness: false, fault_duration: 70_000 * MS, ..self }
+    }
+
     /// Disables a safeguard, and configures the cluster to depend on it.
     #[must_use]
     pub fn with_control(mut self, control: Control) -> Self {
@@ -110,6 +118,11 @@ impl Options {
         if control.affects_lease() {
             self.durability = Durability::Async;
         }
-        self
+        match control {
+            Control::PowerOffNotVerified | Control::ArmingSurvivesBoot | Control::DegradedReplicaFences => {
+                self.with_power_fencing()
+            }
+            _ => self,
+        }
     }
 }

@@ -7,6 +7,7 @@ mod faults;
 mod machines;
 mod members;
 mod operations;
+mod power_fencing;
 mod probes;
 mod quorum_loss;
 mod restores;
@@ -64,6 +65,7 @@ pub struct World {
     restores: restores::RestoreState,
     /// The member that remains after a recovery from quorum loss.
     pub survivor: Option<usize>,
+    pub fencing: power_fencing::PowerFencing,
 }
 
 impl World {
@@ -91,6 +93,7 @@ impl World {
             last_id: 0,
             restores: restores::RestoreState::default(),
             survivor: None,
+            fencing: power_fencing::PowerFencing::default(),
             options,
         };
         for node in 0..count {

@@ -16,7 +16,7 @@ use crate::time::Clocks;
 
 /// A replication message this long after the last lease renewal shows that the server has outlived its agent. The margin is
 /// needed because a host can fail a whole interval after a renewal, and the replicas' message times are imprecise.
-const SERVER_ALIVE_MARGIN: Duration = Duration::from_millis(1500);
+pub(crate) const SERVER_ALIVE_MARGIN: Duration = Duration::from_millis(1500);
 
 /// The evidence that the newest epoch's primary is alive.
 #[derive(Debug, Default)]

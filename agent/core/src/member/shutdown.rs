@@ -48,6 +48,10 @@ impl Member {
         self.shutdown.request_expected
     }
 
+    pub(crate) fn is_exiting(&self) -> bool {
+        self.shutdown.request_expected || self.shutdown_request.is_some()
+    }
+
     /// Whether the running [`Op::Demote`] belongs to a shutdown. Unlike a switchover's demotion, client activity cannot abort it.
     #[must_use]
     pub fn is_ending_writes(&self) -> bool {

@@ -101,6 +101,8 @@ pub(crate) struct SyncDriver {
     /// Whether any replica has acknowledged since the promotion. Until then, a primary promoted without replicas degrades
     /// immediately.
     had_acks: bool,
+    /// The sync set version at which the only replica was confirmed to be powered off.
+    replica_off_at: Option<u64>,
     running_op: Option<(u64, SyncOp)>,
     proposal: Option<PendingProposal>,
     /// Replicas that may have lost writes in a reboot, each with the ID of its loss. They are collected before the new minimum

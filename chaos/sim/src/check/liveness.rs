@@ -36,6 +36,9 @@ pub fn unhealthy_reason(world: &World) -> Option<String> {
     if state.settings.durability == Durability::Async {
         return None;
     }
+    if world.fencing.sole_voter.is_some() {
+        return Some("only one of two members votes".to_owned());
+    }
     let others = state.databases().count() - 1;
     let full_size = if state.engine() == Some(EngineKind::Mariadb) { others.min(2) } else { others };
     if state.sync.mode != SyncMode::Sync || state.sync.members.len() < full_size {

@@ -36,7 +36,7 @@ impl World {
         let newest = reachable.iter().map(|other| self.nodes[*other].term_seen).max().unwrap_or(0);
         self.nodes[node].term_seen = self.nodes[node].term_seen.max(newest);
         let leader_term = self.nodes[node].agent.as_ref().and_then(|agent| agent.leader_term);
-        let minority = reachable.len() < self.quorum_size();
+        let minority = reachable.len() < self.quorum_size(node);
         if let Some(term) = leader_term
             && (term < self.nodes[node].term_seen || (minority && self.random.chance(2)))
         {
@@ -62,16 +62,21 @@ impl World {
         }
     }
 
-    pub(super) fn quorum_size(&self) -> usize {
-        if self.survivor.is_some() { 1 } else { self.nodes.len() / 2 + 1 }
+    /// How many members `node` must reach, including itself. A member without a vote can never lead.
+    pub(super) fn quorum_size(&self, node: usize) -> usize {
+        match self.survivor.or(self.fencing.sole_voter) {
+            Some(voter) if voter == node => 1,
+            Some(_) => usize::MAX,
+            None => self.nodes.len() / 2 + 1,
+        }
     }
 
     fn has_majority(&self, node: usize) -> bool {
         let reaches = |other: &usize| self.nodes[*other].is_agent_running(self.now) && self.network.is_connected(node, *other);
-        self.nodes[node].is_agent_running(self.now) && (0..self.nodes.len()).filter(reaches).count() >= self.quorum_size()
+        self.nodes[node].is_agent_running(self.now) && (0..self.nodes.len()).filter(reaches).count() >= self.quorum_size(node)
     }
 
-    fn step_down(&mut self, node: usize) {
+    pub(super) fn step_down(&mut self, node: usize) {
         if let Some(agent) = &mut self.nodes[node].agent {
             agent.leader_term = None;
             agent.coordinator = None;
@@ -95,7 +100,7 @@ impl World {
             willing && voter.is_agent_running(self.now) && self.network.is_connected(node, *other)
         };
         let voters: Vec<usize> = (0..self.nodes.len()).filter(grants_vote).collect();
-        if voters.len() < self.quorum_size() {
+        if voters.len() < self.quorum_size(node) {
             return;
         }
         self.raft.term += 1;

@@ -77,11 +77,11 @@ impl World {
 
     /// Asks all peers whether `term` is still the newest. A majority confirms the leader.
     fn read_index(&mut self, node: usize, incarnation: u64, term: u64, id: u64) {
-        if self.has_control(Control::QuorumSkipped) || self.quorum_size() == 1 {
+        if self.has_control(Control::QuorumSkipped) || self.quorum_size(node) == 1 {
             self.schedule(MS, move |world| world.step_coordinator(node, incarnation, term, Input::ReadDone { id, ok: true }));
             return;
         }
-        let quorum = self.quorum_size();
+        let quorum = self.quorum_size(node);
         let confirmed = Rc::new(Cell::new(1_usize));
         let replied = Rc::new(Cell::new(false));
         for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {

@@ -31,7 +31,7 @@ impl World {
             return;
         }
         self.inject_fault();
-        let pause = self.random.in_range(20 * MS, 1800 * MS);
+        let pause = self.random.in_range(20 * MS, 1800 * MS) * self.fault_scale();
         self.schedule(pause, move |world| world.fault_loop(until));
     }
 
@@ -48,17 +48,23 @@ impl World {
         }
     }
 
+    /// Fencing takes seconds, so faults must last longer to reach it.
+    fn fault_scale(&self) -> u64 {
+        if self.options.power_fencing { 4 } else { 1 }
+    }
+
     fn inject_fault(&mut self) {
         let primary = self.raft.newest_state().primary.as_ref().map(|primary| node_of(primary.member));
         let random_node = self.random.index_below(self.nodes.len());
         let node = primary.filter(|_| self.random.chance(60)).unwrap_or(random_node);
-        let duration = self.random.in_range(100 * MS, 4000 * MS);
+        let duration = self.random.in_range(100 * MS, 4000 * MS) * self.fault_scale();
         let kind = self.random.index_below(17);
         if matches!(kind, 5 | 11) && self.nodes[node].paused_until > self.now {
             return; // Do not pause twice: that would reorder the events that wait for the current pause to end.
         }
         self.log(node, "FAULT", || format!("kind {kind} for {} ms", duration / MS));
         match kind {
+            1 if self.options.power_fencing => self.break_fence_devices(duration),
             0 | 1 => self.stop_process(node),
             2 => {
                 let now = self.now;
@@ -135,7 +141,7 @@ impl World {
         self.schedule(duration, |world| world.network.unblock_all());
     }
 
-    fn crash_machine(&mut self, node: usize, duration: Micros) {
+    pub(super) fn crash_machine(&mut self, node: usize, duration: Micros) {
         self.crash_agent(node);
         self.crash_supervisor(node);
         self.lose_unsynced_writes(node);

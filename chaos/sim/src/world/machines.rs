@@ -14,10 +14,14 @@ use crate::node::{Agent, Supervisor};
 
 impl World {
     pub(super) fn start_supervisor(&mut self, node: usize) {
-        if self.nodes[node].witness || self.nodes[node].supervisor.is_some() || self.is_permanently_lost(node) {
+        if self.nodes[node].witness
+            || self.nodes[node].supervisor.is_some()
+            || self.is_permanently_lost(node)
+            || self.is_powered_off(node)
+        {
             return;
         }
-        let nonce = Nonce(self.random.next_u64());
+        let nonce = self.new_supervisor_nonce(node);
         self.nodes[node].supervisor = Some(Supervisor {
             nonce,
             armed_lease: None,
@@ -32,7 +36,7 @@ impl World {
     }
 
     pub(super) fn start_agent(&mut self, node: usize) {
-        if self.nodes[node].agent.is_some() || self.is_permanently_lost(node) {
+        if self.nodes[node].agent.is_some() || self.is_permanently_lost(node) || self.is_powered_off(node) {
             return;
         }
         self.nodes[node].incarnation += 1;
@@ -70,6 +74,9 @@ impl World {
         }
         self.log(node, "agent", || format!("runs, start {incarnation}"));
         self.publish_state(node);
+        if self.options.power_fencing {
+            self.start_fencer(node, incarnation);
+        }
         self.schedule(MS, move |world| {
             world.connect_to_supervisor(node, incarnation);
             world.agent_tick_loop(node, incarnation);

@@ -53,6 +53,7 @@ impl World {
             Output::Propose { id, proposal } => self.forward_proposal(node, incarnation, id, *proposal),
             // Ignored, because the simulation has no routers to notify and does not interrupt running operations.
             Output::Announce(_) | Output::Supersede => {}
+            Output::Done if self.must_give_up_vote(node) => {}
             Output::Done => self.restart_agent(node),
         }
     }

@@ -29,6 +29,8 @@ impl World {
             1 => (others(primary), MAX_SHARED_STALL),
             _ => (all.clone(), MAX_SHARED_STALL),
         };
+        // Two members cannot tell a longer stall from the loss of the other host.
+        let longest = if self.options.power_fencing { MAX_PRIMARY_STALL } else { longest };
         let duration = self.random.in_range(longest / 4, longest);
         for node in nodes {
             self.log(node, "FAULT", || format!("stall of kind {kind} for {} ms", duration / MS));

@@ -62,4 +62,7 @@ controls! {
     unverified_suspension_is_detected: SuspensionNotVerified => "one_writer";
     resume_without_lease_is_detected: ResumedWithoutLease => "one_writer";
     not_fencing_a_primary_that_is_not_the_only_voter_allows_two_writers: ExemptBesideOtherVoters => "one_writer";
+    unverified_power_off_lets_both_members_continue: PowerOffNotVerified => "one_side_continues";
+    fencing_after_a_boot_is_detected: ArmingSurvivesBoot => "one_side_continues" | "stale_member_never_fences";
+    fencing_by_a_degraded_replica_is_detected: DegradedReplicaFences => "stale_member_never_fences";
 }

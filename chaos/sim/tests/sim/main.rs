@@ -2,4 +2,5 @@
 
 mod controls;
 mod cutover;
+mod power_fencing;
 mod seeds;

@@ -19,6 +19,15 @@ const MAX_RECEIVE_WAIT: Duration = Duration::from_secs(60);
 const MIN_POSITION_UPDATE_DELAY: Duration = Duration::from_secs(1);
 
 impl Member {
+    /// Lets a primary degrade at once, because the other of two members is confirmed to be powered off.
+    pub fn on_peer_powered_off(&mut self) {
+        self.sync.replica_off_at = Some(self.state.sync.version);
+    }
+
+    fn is_replica_off(&self) -> bool {
+        self.sync.replica_off_at == Some(self.state.sync.version) && self.state.settings.durability == Durability::Sync
+    }
+
     pub(super) fn has_enough_acks(&self, set: &BTreeSet<MemberId>, acks: u32) -> bool {
         let live = set.iter().filter(|member| self.sync.streams(**member, true)).count();
         live as u64 >= u64::from(acks)
@@ -44,7 +53,9 @@ impl Member {
         let set = &self.state.sync;
         let receiving = set.members.iter().filter(|member| self.sync.peer(**member, now).is_some_and(|peer| peer.receives));
         let stalled = self.sync.stalled_since.map_or(Duration::ZERO, |since| now.at_least_since(since));
-        stalled >= MAX_RECEIVE_WAIT || (stalled >= timeout && (receiving.count() as u64) < u64::from(set.required_acks))
+        self.is_replica_off()
+            || stalled >= MAX_RECEIVE_WAIT
+            || (stalled >= timeout && (receiving.count() as u64) < u64::from(set.required_acks))
     }
 
     /// Once too few replicas have acknowledged for too long, commits `Degraded` mode to Raft, and then lets waiting client
@@ -53,7 +64,11 @@ impl Member {
         let stalled = self.sync.stalled_since;
         let since = self.sync.too_few_acks_since.get_or_insert_with(|| stalled.unwrap_or(now)).max_with(self.sync.timer_reset_at);
         let never_had_replica = !self.sync.had_acks && self.state.primary.as_ref().is_some_and(|primary| primary.alone);
-        let timeout = Duration::from_millis(if never_had_replica { 0 } else { self.state.settings.sync.degrade_after_ms });
+        let timeout = Duration::from_millis(if never_had_replica || self.is_replica_off() {
+            0
+        } else {
+            self.state.settings.sync.degrade_after_ms
+        });
         if now.at_least_since(since) >= timeout && self.state.settings.durability == Durability::Sync && required > 0 {
             self.sync.to_disconnect = set.iter().filter(|member| self.sync.streams(**member, true)).copied().collect();
             self.propose_sync(now, SyncMode::Degraded, set, required, None, true);

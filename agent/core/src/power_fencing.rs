@@ -1,0 +1,305 @@
+//! Decides when one of two members may switch its peer off and continue alone (docs/development/fencing-protocol.md).
+//!
+//! ```text
+//!   heartbeats stop ──► a device answers ──► tolerance and delay pass ──► power off ──► take over as the only voter
+//!         ▲───────────────── any heartbeat cancels ───────────────────────────┘
+//! ```
+//!
+//! Fencing replaces only the third vote. The lease and the sync set still decide who may write.
+
+mod device;
+mod observation;
+mod status;
+#[cfg(test)]
+mod tests;
+mod votes;
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use self::device::Device;
+pub use self::observation::Observation;
+pub use self::status::{DeviceStatus, FencingState, FencingStatus};
+pub use self::votes::{VoteGoal, VoteStep, Voters};
+use crate::message::{Notice, NoticeKind};
+use crate::{Clocks, Epoch, MemberId, Nonce};
+
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// After this long without a heartbeat, the member looks for a reachable fence device. That changes nothing yet.
+const SUSPICION_TIMEOUT: Duration = Duration::from_secs(1);
+/// Added to the stall tolerance for the heartbeats just before and after a stall.
+const HEARTBEAT_MARGIN: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
+/// The wait after a device answers. If one switch had cut off both the peer and the device, the peer answers in this time too.
+const NETWORK_SETTLE_TIME: Duration = Duration::from_secs(2);
+
+/// What the two agents tell each other, in both the request and the reply.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Heartbeat {
+    voters: Voters,
+    has_devices: bool,
+    is_armed: bool,
+    is_fencing: bool,
+    is_leaving: bool,
+    /// The agent runs, but cannot write its Raft log. That blocks every Raft commit.
+    is_disk_stalled: bool,
+}
+
+/// The proof that the peer has not taken over since this host booted. A restarted agent may reuse it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Arming {
+    /// If the same supervisor process still runs, the host has not been off.
+    supervisor: Nonce,
+    /// The term of the membership entry on which both members agreed.
+    term: u64,
+}
+
+/// A host's power state, as a fence device reports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Power {
+    On,
+    Off,
+}
+
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Input {
+    Tick,
+    Request(Heartbeat),
+    /// A reply to a heartbeat of this agent process. A peer without fencing answers with the default.
+    Reply(Heartbeat),
+    /// Check all devices now.
+    CheckDevices,
+    /// The result of the [`Output::Check`] or [`Output::PowerOff`] with this ID.
+    DeviceAnswered {
+        id: u64,
+        result: Result<Power, String>,
+    },
+    /// The takeover has succeeded or failed. The observation must already show which.
+    TakeoverEnded,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Output {
+    Send(Heartbeat),
+    Save(Arming),
+    /// Ask a device for the peer's power state.
+    Check {
+        id: u64,
+        device: usize,
+    },
+    /// Switch the peer off, and then ask for its power state.
+    PowerOff {
+        id: u64,
+        device: usize,
+    },
+    CancelPowerOff,
+    /// Make this member the only Raft voter.
+    TakeOver,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Watching,
+    PoweringOff {
+        id: u64,
+        device: usize,
+    },
+    TakingOver,
+}
+
+/// One member's fencing of one peer.
+#[derive(Debug, Default)]
+pub struct Fencer {
+    peer: MemberId,
+    /// In the order of preference.
+    devices: Vec<Device>,
+    delay: Duration,
+    phase: Phase,
+    /// See [`Arming::term`]. `None` until this member may fence.
+    armed_in: Option<u64>,
+    saved: Option<Arming>,
+    /// How long this agent has been running, without its own stalls. All other times here are readings of it, so a host that was
+    /// paused does not blame its peer.
+    uptime: Duration,
+    last_step: Option<Clocks>,
+    sent_at: Option<Duration>,
+    heard_at: Duration,
+    last_heartbeat: Option<Heartbeat>,
+    last_id: u64,
+    outputs: Vec<Output>,
+}
+
+impl Fencer {
+    /// `delay` is the primary's head start when both members try to fence.
+    #[must_use]
+    pub fn new(peer: MemberId, device_names: Vec<String>, delay: Duration, saved: Option<Arming>) -> Self {
+        Self { peer, devices: device_names.into_iter().map(Device::new).collect(), delay, saved, ..Self::default() }
+    }
+
+    #[must_use]
+    pub fn peer(&self) -> MemberId {
+        self.peer
+    }
+
+    /// Handles one event. It needs a tick at least once per [`HEARTBEAT_INTERVAL`].
+    pub fn step(&mut self, own: &Observation, input: Input) -> Vec<Output> {
+        let elapsed = self.last_step.replace(own.now).map_or(Duration::ZERO, |last| own.now.at_least_since(last));
+        self.uptime += elapsed.min(HEARTBEAT_MARGIN);
+        match input {
+            Input::Tick => self.send_heartbeat(own),
+            Input::Request(heartbeat) => self.on_heartbeat(heartbeat),
+            Input::Reply(heartbeat) => {
+                if !heartbeat.is_fencing && heartbeat.voters == own.voters && own.voters.is_known() {
+                    self.armed_in.get_or_insert(own.voters.term);
+                }
+                self.on_heartbeat(heartbeat);
+            }
+            Input::CheckDevices => self.devices.iter_mut().for_each(Device::check_soon),
+            Input::DeviceAnswered { id, result } => self.on_device_answer(id, &result),
+            Input::TakeoverEnded => self.phase = Phase::Watching,
+        }
+        if own.is_disk_stalled {
+            // This member could not take over, and the peer's disk may be on the same storage.
+            self.end_suspicion();
+        }
+        self.load_or_save_arming(own);
+        self.check_devices(own);
+        self.power_off_when_due(own);
+        std::mem::take(&mut self.outputs)
+    }
+
+    #[must_use]
+    pub fn heartbeat(&self, own: &Observation) -> Heartbeat {
+        Heartbeat {
+            voters: own.voters.clone(),
+            has_devices: !self.devices.is_empty(),
+            is_armed: self.armed_in.is_some(),
+            is_fencing: self.phase != Phase::Watching,
+            is_leaving: own.is_leaving,
+            is_disk_stalled: own.is_disk_stalled,
+        }
+    }
+
+    /// Accepts an operator's word that the peer is off.
+    ///
+    /// # Errors
+    /// The peer may be running, or a takeover could lose writes that it has acknowledged. Nothing has changed.
+    pub fn confirm(&mut self, own: &Observation) -> Result<Vec<Output>, String> {
+        self.confirmation_refusal(own).map_or(Ok(()), Err)?;
+        self.phase = Phase::TakingOver;
+        Ok(vec![Output::CancelPowerOff, Output::TakeOver])
+    }
+
+    /// For the coordinator after a takeover, so that it does not wait for the stall tolerance a second time.
+    #[must_use]
+    pub fn loss_notice(&self, epoch: Epoch) -> Notice {
+        Notice {
+            from: self.peer,
+            epoch,
+            what: NoticeKind::Lost { reason: format!("{} was confirmed to be powered off", self.peer) },
+        }
+    }
+
+    /// Whether the peer has missed several heartbeats.
+    #[must_use]
+    pub fn suspects_peer(&self) -> bool {
+        self.silence() > SUSPICION_TIMEOUT
+    }
+
+    /// Whether this member would continue alone once its peer is off.
+    #[must_use]
+    pub fn may_take_over(&self, own: &Observation) -> bool {
+        self.armed_in.is_some() && self.needs_peer(own) && own.rank.is_ok()
+    }
+
+    fn needs_peer(&self, own: &Observation) -> bool {
+        own.voters.other_voter(own.me) == Some(self.peer)
+    }
+
+    fn silence(&self) -> Duration {
+        self.uptime - self.heard_at
+    }
+
+    fn send_heartbeat(&mut self, own: &Observation) {
+        if self.sent_at.is_none_or(|at| self.uptime - at >= HEARTBEAT_INTERVAL * 3 / 4) {
+            self.sent_at = Some(self.uptime);
+            self.outputs.push(Output::Send(self.heartbeat(own)));
+        }
+    }
+
+    fn on_heartbeat(&mut self, heartbeat: Heartbeat) {
+        if !heartbeat.is_disk_stalled {
+            self.end_suspicion();
+            self.devices.iter_mut().for_each(Device::on_peer_alive);
+        }
+        self.last_heartbeat = Some(heartbeat);
+    }
+
+    fn end_suspicion(&mut self) {
+        if self.suspects_peer() {
+            self.devices.iter_mut().for_each(Device::reset);
+        }
+        if let Phase::PoweringOff { .. } = self.phase {
+            self.phase = Phase::Watching;
+            self.outputs.push(Output::CancelPowerOff);
+        }
+        self.heard_at = self.uptime;
+    }
+
+    fn load_or_save_arming(&mut self, own: &Observation) {
+        let Some(supervisor) = own.supervisor else { return };
+        // An agent crash can lose the Raft entries on which the arming was based, so compare the term.
+        let is_valid = |saved: &Arming| saved.supervisor == supervisor && saved.term <= own.voters.term;
+        self.armed_in = self.armed_in.or_else(|| self.saved.filter(is_valid).map(|saved| saved.term));
+        if let Some(arming) = self.armed_in.map(|term| Arming { supervisor, term })
+            && self.saved.replace(arming) != Some(arming)
+        {
+            self.outputs.push(Output::Save(arming));
+        }
+    }
+
+    /// Checks all devices at once, so that an unreachable one does not delay its fallback.
+    fn check_devices(&mut self, own: &Observation) {
+        let is_urgent = self.suspects_peer() && self.may_take_over(own);
+        for (index, device) in self.devices.iter_mut().enumerate() {
+            if self.phase == Phase::Watching && device.needs_check(self.uptime, is_urgent) {
+                self.last_id += 1;
+                device.begin_check(self.last_id, is_urgent);
+                self.outputs.push(Output::Check { id: self.last_id, device: index });
+            }
+        }
+    }
+
+    fn power_off_when_due(&mut self, own: &Observation) {
+        let Some(rank) = own.rank.ok().filter(|_| self.phase == Phase::Watching && self.may_take_over(own)) else { return };
+        let is_due = |device: &Device| {
+            device.usable_since().is_some_and(|(since, power)| {
+                // A peer that is already off cannot fence this member, so it needs no head start.
+                let delay = if power == Power::Off { Duration::ZERO } else { self.delay * rank };
+                self.uptime >= (self.heard_at + own.timeout(self.silence())).max(since + NETWORK_SETTLE_TIME) + delay
+            })
+        };
+        if let Some(device) = self.devices.iter().position(is_due) {
+            self.last_id += 1;
+            self.phase = Phase::PoweringOff { id: self.last_id, device };
+            self.outputs.push(Output::PowerOff { id: self.last_id, device });
+        }
+    }
+
+    fn on_device_answer(&mut self, id: u64, result: &Result<Power, String>) {
+        match self.phase {
+            Phase::PoweringOff { id: running, device } if running == id => {
+                self.devices[device].end_power_off(self.uptime, result);
+                self.phase = if *result == Ok(Power::Off) { Phase::TakingOver } else { Phase::Watching };
+                self.outputs.extend((self.phase == Phase::TakingOver).then_some(Output::TakeOver));
+            }
+            _ => self.devices.iter_mut().for_each(|device| device.end_check(id, self.uptime, result)),
+        }
+    }
+}

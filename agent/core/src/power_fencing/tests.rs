@@ -1,0 +1,179 @@
+use super::*;
+use crate::Reason;
+
+const ME: MemberId = MemberId(1);
+const PEER: MemberId = MemberId(2);
+const DELAY: Duration = Duration::from_secs(1);
+const TIMEOUT_MS: u128 = 5600;
+
+/// A primary with two devices, whose checks are answered at once.
+struct Host {
+    fencer: Fencer,
+    own: Observation,
+    power: [Result<Power, String>; 2],
+}
+
+impl Host {
+    fn booted() -> Self {
+        let own = Observation {
+            now: Clocks::default(),
+            me: ME,
+            voters: Voters::new(3, vec![[ME, PEER].into()]),
+            supervisor: Some(Nonce(1)),
+            is_disk_stalled: false,
+            is_leaving: false,
+            rank: Ok(0),
+            primary: Some(ME),
+            has_candidate: true,
+            is_paused: false,
+            tolerance: Duration::from_secs(5),
+            agent_restart_timeout: Duration::from_secs(15),
+            stream_silence: None,
+        };
+        Self {
+            fencer: Fencer::new(PEER, vec!["bmc".into(), "pdu".into()], DELAY, None),
+            own,
+            power: [Ok(Power::On), Ok(Power::On)],
+        }
+    }
+
+    fn armed() -> Self {
+        let mut host = Self::booted();
+        host.step(Input::Reply(host.reply()));
+        host
+    }
+
+    fn reply(&self) -> Heartbeat {
+        Heartbeat { voters: self.own.voters.clone(), has_devices: true, is_armed: true, ..Heartbeat::default() }
+    }
+
+    fn step(&mut self, input: Input) -> Vec<Output> {
+        let mut outputs = self.fencer.step(&self.own, input);
+        for output in outputs.clone() {
+            if let Output::Check { id, device } = output {
+                outputs.extend(self.step(Input::DeviceAnswered { id, result: self.power[device].clone() }));
+            }
+        }
+        outputs
+    }
+
+    /// Repeats `input` for a minute at most. Returns the milliseconds until the next power-off, its ID and its device.
+    fn next_power_off(&mut self, input: &Input) -> Option<(u128, u64, usize)> {
+        (1..=600).find_map(|tick| {
+            self.own.now = self.own.now.plus(Duration::from_millis(100));
+            self.step(input.clone()).into_iter().find_map(|output| match output {
+                Output::PowerOff { id, device } => Some((tick * 100, id, device)),
+                _ => None,
+            })
+        })
+    }
+
+    fn fences_after(&mut self) -> Option<u128> {
+        self.next_power_off(&Input::Tick).map(|(ms, ..)| ms)
+    }
+}
+
+#[test]
+fn replica_gives_a_head_start_only_to_a_primary_that_is_on() {
+    for (rank, power, delay_ms) in [(0, Power::On, 0), (1, Power::On, 1000), (1, Power::Off, 0)] {
+        let mut host = Host::armed();
+        (host.own.rank, host.power) = (Ok(rank), [Ok(power), Ok(power)]);
+        assert_eq!(host.fences_after(), Some(TIMEOUT_MS + delay_ms));
+    }
+}
+
+#[test]
+fn only_a_reply_from_an_idle_peer_with_the_same_voters_arms() {
+    let reply = Host::booted().reply();
+    let newer = Heartbeat { voters: Voters::new(4, vec![[ME, PEER].into()]), ..reply.clone() };
+    for input in [Input::Request(reply.clone()), Input::Reply(newer), Input::Reply(Heartbeat { is_fencing: true, ..reply })] {
+        let mut host = Host::booted();
+        host.step(input);
+        assert_eq!(host.fences_after(), None);
+        assert!(Reason::TakeoverUnsafe.is_in(&host.fencer.confirm(&host.own).unwrap_err()));
+    }
+}
+
+#[test]
+fn arming_survives_an_agent_restart_but_no_reboot_or_lost_raft_entry() {
+    for (supervisor, term, fences) in [(1, 3, true), (2, 3, false), (1, 2, false)] {
+        let mut host = Host::booted();
+        (host.fencer.saved, host.own.supervisor, host.own.voters.term) =
+            (Host::armed().fencer.saved, Some(Nonce(supervisor)), term);
+        assert_eq!(host.fences_after().is_some(), fences);
+    }
+}
+
+#[test]
+fn own_pause_does_not_count_against_the_peer() {
+    let mut host = Host::armed();
+    host.own.now = host.own.now.plus(Duration::from_secs(30));
+    assert!(host.fences_after().unwrap() >= 5000);
+}
+
+#[test]
+fn heartbeat_cancels_a_power_off_and_voids_its_result() {
+    let mut host = Host::armed();
+    let (_, id, _) = host.next_power_off(&Input::Tick).unwrap();
+    assert!(host.step(Input::Request(host.reply())).contains(&Output::CancelPowerOff));
+    assert!(!host.step(Input::DeviceAnswered { id, result: Ok(Power::Off) }).contains(&Output::TakeOver));
+}
+
+#[test]
+fn failed_power_offs_use_the_fallback_and_end_with_the_operator() {
+    let (mut host, mut devices) = (Host::armed(), Vec::new());
+    while let Some((_, id, device)) = host.next_power_off(&Input::Tick) {
+        let mut pending = vec![Output::PowerOff { id, device }];
+        while let Some(output) = pending.pop() {
+            assert_ne!(output, Output::TakeOver);
+            if let Output::PowerOff { id, device } = output {
+                devices.push(device);
+                pending.extend(host.step(Input::DeviceAnswered { id, result: Ok(Power::On) }));
+            }
+        }
+    }
+    assert_eq!(devices, [0, 1, 0, 1, 0, 1]);
+    assert!(host.fencer.status(&host.own).message.contains("`regentctl fencing confirm m2`"));
+    host.step(Input::CheckDevices);
+    assert!(host.fencer.confirm(&host.own).unwrap_err().contains("is on"));
+    host.power = [Err("timeout".into()), Err("timeout".into())];
+    host.step(Input::CheckDevices);
+    assert!(host.fencer.confirm(&host.own).unwrap().contains(&Output::TakeOver));
+}
+
+#[test]
+fn device_that_reported_a_running_peer_as_off_is_not_used() {
+    let mut host = Host::armed();
+    host.power[0] = Ok(Power::Off);
+    host.step(Input::CheckDevices);
+    host.step(Input::Reply(host.reply()));
+    assert_eq!(host.next_power_off(&Input::Tick).unwrap().2, 1);
+}
+
+#[test]
+fn peer_with_a_hung_disk_is_fenced_unless_the_own_disk_hangs_too() {
+    for is_shared in [false, true] {
+        let mut host = Host::armed();
+        host.own.is_disk_stalled = is_shared;
+        let stalled = Input::Reply(Heartbeat { is_disk_stalled: true, ..host.reply() });
+        assert_eq!(host.next_power_off(&stalled).is_none(), is_shared);
+    }
+}
+
+#[test]
+fn primary_that_still_streams_gets_time_to_restart_its_agent() {
+    let mut host = Host::armed();
+    (host.own.rank, host.own.stream_silence) = (Ok(1), Some(Duration::ZERO));
+    assert_eq!(host.fences_after(), Some(16_000));
+}
+
+#[test]
+fn leaving_primary_keeps_the_vote_unless_its_replica_can_serve() {
+    for (has_candidate, peer_leaves, keeper) in [(true, false, PEER), (false, false, ME), (true, true, ME)] {
+        let mut host = Host::armed();
+        (host.own.is_leaving, host.own.has_candidate) = (true, has_candidate);
+        host.step(Input::Reply(Heartbeat { is_leaving: peer_leaves, ..host.reply() }));
+        assert_eq!(host.fencer.vote_goal(&host.own), Some(VoteGoal::Only(keeper)));
+        assert!(!host.fencer.may_exit(&host.own));
+    }
+}
