@@ -7,6 +7,7 @@ pub mod leadership;
 mod membership;
 pub mod options;
 pub(crate) mod propose;
+mod takeover;
 mod timers;
 mod transfer;
 pub mod view;
@@ -65,6 +66,8 @@ struct Inner {
     log_was_empty: bool,
     raft: CurrentRaft,
     disk: Arc<Disk>,
+    log: LogStore,
+    takeovers: tokio::sync::mpsc::Sender<takeover::TakeoverRequest>,
     peers: Arc<Peers>,
     proposer: Proposer,
     applied: watch::Receiver<AppliedState>,
@@ -166,7 +169,7 @@ impl Consensus {
         let server = Server {
             tls,
             raft: raft.clone(),
-            log,
+            log: log.clone(),
             handler,
             proposer: proposer.clone(),
             dead_peer_timeout,
@@ -189,7 +192,11 @@ impl Consensus {
         };
         let mut tasks = JoinSet::new();
         let (wanted_timings, changes) = watch::channel(timings);
-        tasks.spawn(Runner { launcher, current: raft.clone(), watcher, timings: changes, leader_contact }.run(timings));
+        let (takeovers, requests) = tokio::sync::mpsc::channel(1);
+        tasks.spawn(
+            Runner { launcher, current: raft.clone(), watcher, timings: changes, takeovers: requests, leader_contact }
+                .run(timings),
+        );
         tasks.spawn(Arc::new(server).run(listener));
         tasks.spawn(keep_connected(Arc::clone(&peers), leadership.clone(), election_max.max(Duration::from_millis(100))));
         let inner = Inner {
@@ -201,6 +208,8 @@ impl Consensus {
             log_was_empty: was_empty,
             raft,
             disk,
+            log,
+            takeovers,
             peers,
             proposer,
             applied,
@@ -365,6 +374,16 @@ impl Consensus {
         timeout: Duration,
     ) -> Result<serde_json::Value, CallError> {
         Box::pin(self.inner.peers.call_operation(to, request, timeout)).await
+    }
+
+    /// Like [`Self::call_operation`], for a frequent request that is answered at once. It uses a pooled connection.
+    pub async fn call_quick_operation(
+        &self,
+        to: MemberId,
+        request: &serde_json::Value,
+        timeout: Duration,
+    ) -> Result<serde_json::Value, CallError> {
+        Box::pin(self.inner.peers.call_quick_operation(to, request, timeout)).await
     }
 
     /// Requests a copy of another agent's data directory. `timeout` applies only until the stream starts.

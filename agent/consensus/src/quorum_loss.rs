@@ -45,22 +45,32 @@ pub async fn recover_quorum(
     let written = async {
         raft_dir.declare_lost(MemberId(highest.0 + QUORUM_LOSS_GAP)).await?;
         let mut log = LogStore::new(Arc::clone(&disk), &contents).map_err(failed)?;
-        let last = log.get_log_state().await.map_err(failed)?.last_log_id;
-        let vote = log.read_vote().await.map_err(failed)?;
-        let (Some(last), Some(vote)) = (last, vote) else {
-            let reason = "this member belongs to no cluster yet: there is nothing to recover";
-            return Err(failed(io::Error::new(io::ErrorKind::NotFound, reason)));
-        };
-        let term = vote.leader_id.term + TERM_JUMP;
         let nodes = BTreeMap::from([(member.0, BasicNode::new(address))]);
         let voters = Membership::new(vec![BTreeSet::from([member.0])], nodes).map_err(|error| failed(io::Error::other(error)))?;
-        let log_id = |step| LogId::new_term_index(term, last.index + step);
-        let entries = [Entry::new_membership(log_id(1), voters), Entry::new_normal(log_id(2), Command::GoOnAlone { member })];
-        log.write_offline(Vote::new(term, member.0), entries).await.map_err(failed)
+        force_membership(&mut log, member, voters, Some(Command::GoOnAlone { member })).await.map_err(failed)
     };
     let written = written.await;
     disk.close();
     written
+}
+
+/// Appends `voters` and then `command` in a new term, without consensus. No Raft instance may be using the log.
+pub(crate) async fn force_membership(
+    log: &mut LogStore,
+    member: MemberId,
+    voters: Membership<u64, BasicNode>,
+    command: Option<Command>,
+) -> io::Result<()> {
+    let (Some(last), Some(vote)) = (log.get_log_state().await?.last_log_id, log.read_vote().await?) else {
+        return Err(io::Error::new(
+            io::ErrorKind::NotFound,
+            "this member belongs to no cluster yet: there is nothing to recover",
+        ));
+    };
+    let term = vote.leader_id.term + TERM_JUMP;
+    let log_id = |step| LogId::new_term_index(term, last.index + step);
+    let command = command.map(|command| Entry::new_normal(log_id(2), command));
+    log.write_offline(Vote::new(term, member.0), [Entry::new_membership(log_id(1), voters)].into_iter().chain(command)).await
 }
 
 /// The last cluster state that a stopped agent knew.

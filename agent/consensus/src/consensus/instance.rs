@@ -1,16 +1,17 @@
-//! Runs the Raft instance, and restarts it when the timings change, because openraft reads them only at its start.
+//! Runs the Raft instance, and restarts it for new timings or a takeover, because openraft reads both only at its start.
 //!
 //! To Raft this is an ordinary restart of the member. The peer port, the router and the applied state are not affected.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::SHUTDOWN_TIMEOUT;
 use super::heartbeat::HeartbeatSchedule;
 use super::options::Timings;
+use super::takeover::TakeoverRequest;
 use super::timers::RaftTimers;
 use super::watcher::Watcher;
 use crate::peer::Peers;
@@ -34,6 +35,7 @@ pub(super) struct Runner {
     pub(super) current: CurrentRaft,
     pub(super) watcher: Watcher,
     pub(super) timings: watch::Receiver<Timings>,
+    pub(super) takeovers: mpsc::Receiver<TakeoverRequest>,
     /// When the last message from a leader arrived.
     pub(super) leader_contact: watch::Receiver<Instant>,
 }
@@ -47,7 +49,7 @@ impl Launcher {
         raft.map_err(|error| error.to_string())
     }
 
-    async fn restart(&self, old: &Raft, timings: Timings) -> Result<Raft, String> {
+    async fn stop(&self, old: &Raft) -> Result<(), String> {
         old.shutdown().await.map_err(|error| error.to_string())?;
         // Flush first, because a new instance assumes that all it reads is durable. Like every Raft write, this has no timeout.
         self.log.flush().await.map_err(|error| error.to_string())?;
@@ -56,8 +58,7 @@ impl Launcher {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(SHUTDOWN_TIMEOUT, released).await.map_err(|_| "the state machine did not stop")?;
-        self.start(timings).await
+        timeout(SHUTDOWN_TIMEOUT, released).await.map_err(|_| "the state machine did not stop".to_owned())
     }
 }
 
@@ -74,16 +75,35 @@ impl Runner {
                 leader_contact: self.leader_contact.clone(),
             };
             self.watcher.metrics = raft.metrics();
-            tokio::select! {
+            let takeover = tokio::select! {
                 _failed = async { tokio::join!(self.watcher.run(), timers.run()) } => return,
-                Ok(()) = self.timings.changed() => timings = *self.timings.borrow_and_update(),
-            }
-            tracing::info!(?timings, "Restarting Raft with new timings");
+                Some(request) = self.takeovers.recv() => Some(request),
+                Ok(()) = self.timings.changed() => {
+                    timings = *self.timings.borrow_and_update();
+                    tracing::info!(?timings, "Restarting Raft with new timings");
+                    None
+                }
+            };
             self.watcher.forget_leader();
-            match self.launcher.restart(&raft, timings).await {
-                Ok(raft) => self.current.set(raft),
-                Err(error) => return self.watcher.fail(format!("cannot restart Raft with new timings: {error}")),
+            if let Err(error) = self.restart(timings, takeover).await {
+                return self.watcher.fail(format!("cannot restart Raft: {error}"));
             }
         }
+    }
+
+    async fn restart(&self, timings: Timings, takeover: Option<TakeoverRequest>) -> Result<(), String> {
+        self.launcher.stop(&self.current.get()).await?;
+        let is_alone = match &takeover {
+            Some((peer, _)) => self.launcher.drop_vote(*peer).await.map_err(|error| error.to_string())?,
+            None => false,
+        };
+        self.current.set(self.launcher.start(timings).await?);
+        if is_alone {
+            self.current.get().trigger().elect(false).await.map_err(|error| error.to_string())?;
+        }
+        if let Some((_, reply)) = takeover {
+            let _gone = reply.send(is_alone);
+        }
+        Ok(())
     }
 }

@@ -70,6 +70,11 @@ impl Consensus {
         self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([id.0])), true, timeout).await
     }
 
+    /// Makes a voter a learner.
+    pub async fn demote_voter(&self, id: MemberId, timeout: Duration) -> Result<(), MembershipError> {
+        self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id.0])), true, timeout).await
+    }
+
     /// Removes a voter or learner. A leader that removes itself steps down. The removed member is not notified: stop it.
     pub async fn remove(&self, id: MemberId, timeout: Duration) -> Result<(), MembershipError> {
         let view = self.metrics();

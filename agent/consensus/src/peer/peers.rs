@@ -94,6 +94,19 @@ impl Peers {
             self.dead_peer_timeout,
             Arc::default(),
         );
+        Self::exchange_operation(&link, to, request, timeout).await
+    }
+
+    pub(crate) async fn call_quick_operation(
+        &self,
+        to: MemberId,
+        request: &Value,
+        timeout: Duration,
+    ) -> Result<Value, CallError> {
+        Self::exchange_operation(&self.link(to, TrafficClass::Control), to, request, timeout).await
+    }
+
+    async fn exchange_operation(link: &Link, to: MemberId, request: &Value, timeout: Duration) -> Result<Value, CallError> {
         let HttpReply { status, body } = link.exchange("/operation", Bytes::from(request.to_string()), timeout).await?;
         if status != StatusCode::OK {
             return Err(CallError::Refused { to, reason: format!("{status}: {}", truncated_text(&body)) });

@@ -68,6 +68,7 @@ pub(crate) type Listener = Box<dyn Fn(Duration) + Send + Sync>;
 #[derive(Default)]
 pub(crate) struct WriteLatency {
     listener: OnceLock<Listener>,
+    writing_since: Mutex<Option<Instant>>,
     last_us: AtomicU64,
     max_us: AtomicU64,
     sum_us: AtomicU64,
@@ -257,7 +258,9 @@ impl Writer {
         }
         let change = change.merge(self.deferred_change.take());
         let started = Instant::now();
+        *self.latency.writing_since() = Some(started);
         let result = commit(&self.database, &change);
+        *self.latency.writing_since() = None;
         self.latency.record(started.elapsed());
         result.map_err(|error| {
             let reason = format!("write the Raft log: {error}");
@@ -309,6 +312,15 @@ impl WriteLatency {
     /// Reports every later write to `listener`. A second listener is ignored.
     pub(crate) fn set_listener(&self, listener: Listener) {
         let _second = self.listener.set(listener);
+    }
+
+    /// The age of the unfinished write, or zero.
+    pub(crate) fn current_wait(&self) -> Duration {
+        self.writing_since().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    fn writing_since(&self) -> std::sync::MutexGuard<'_, Option<Instant>> {
+        self.writing_since.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     fn record(&self, elapsed: Duration) {

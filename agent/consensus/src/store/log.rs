@@ -9,7 +9,8 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
-use openraft::{LogState, OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
+use regent_core::state::Command;
 
 use super::codec::{decode, encode};
 use super::disk::{Change, Contents, Disk};
@@ -71,11 +72,28 @@ impl LogStore {
 
     /// Appends entries and sets the vote, in one transaction. No Raft instance may be using the log.
     pub(crate) async fn write_offline(&self, vote: Vote, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
-        let mut change = Change::meta_record(VOTE, encode(&vote)?);
+        let entries = self.add_to_mirror(entries)?;
+        self.disk.write(Change { entries, ..Change::meta_record(VOTE, encode(&vote)?) }).await?;
+        self.write_mirror()?.vote = Some(vote);
+        Ok(())
+    }
+
+    /// The commands in the entries that directly follow `index`.
+    pub(crate) fn commands_after(&self, index: u64) -> Vec<Command> {
+        let Ok(mirror) = self.read_mirror() else { return Vec::new() };
+        let entries = (index + 1..).map_while(|index| decode_entry(index, &mirror.log.get(&index)?.1).ok());
+        entries.filter_map(|entry| if let EntryPayload::Normal(command) = entry.payload { Some(command) } else { None }).collect()
+    }
+
+    /// Returns the encoded entries, which the caller must write to disk.
+    fn add_to_mirror(&self, entries: impl IntoIterator<Item = Entry>) -> io::Result<Vec<(u64, Vec<u8>)>> {
+        let (mut mirror, mut encoded) = (self.write_mirror()?, Vec::new());
         for entry in entries {
-            change.entries.push((entry.log_id().index, encode(&entry)?));
+            let (id, bytes) = (entry.log_id(), encode(&entry)?);
+            mirror.log.insert(id.index, (id, bytes.clone()));
+            encoded.push((id.index, bytes));
         }
-        self.disk.write(change).await
+        Ok(encoded)
     }
 
     fn read_mirror(&self) -> io::Result<RwLockReadGuard<'_, Mirror>> {
@@ -136,15 +154,7 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut change = Change::default();
-        {
-            let mut mirror = self.write_mirror()?;
-            for entry in entries {
-                let (id, bytes) = (entry.log_id(), encode(&entry)?);
-                mirror.log.insert(id.index, (id, bytes.clone()));
-                change.entries.push((id.index, bytes));
-            }
-        }
+        let change = Change { entries: self.add_to_mirror(entries)?, ..Change::default() };
         self.disk.submit(change, Box::new(move |result| callback.io_completed(result))).await
     }
 

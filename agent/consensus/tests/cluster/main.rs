@@ -10,4 +10,5 @@ mod leadership;
 mod membership;
 mod quorum_loss;
 mod restart;
+mod takeover;
 mod transport;
