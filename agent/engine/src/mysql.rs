@@ -214,8 +214,9 @@ impl Lifecycle for Mysql {
     }
 
     fn start_request(&self) -> Start {
-        let args =
-            settings::arguments(&self.admin.live.start(), *self.acknowledge.lock().unwrap_or_else(PoisonError::into_inner));
+        let config = self.admin.live.start();
+        let mut args = settings::arguments(&config, *self.acknowledge.lock().unwrap_or_else(PoisonError::into_inner));
+        args.extend(certificate::arguments(&config));
         let env = vec![("MALLOC_ARENA_MAX".into(), "4".into())];
         let foreign = other_engine_files(EngineKind::Mysql);
         let mut remove = self.stale_files();
@@ -508,13 +509,8 @@ impl Tls for Mysql {
         crate::replication_tls::read_chain(EngineKind::Mysql, self.config.port, deadline).await
     }
 
-    async fn renew_certificate(
-        &self,
-        _host: &dyn Host,
-        _new: crate::Certificate,
-        _deadline: Duration,
-    ) -> Result<(), EngineError> {
-        Err(EngineError::new("renew the server's certificate", crate::Fault::Refused, "this engine generates its own"))
+    async fn renew_certificate(&self, host: &dyn Host, new: crate::Certificate, deadline: Duration) -> Result<(), EngineError> {
+        self.install_certificate(host, new, &Call::new("renew the server's certificate", deadline)).await
     }
 
     async fn replace_chain(&self, host: &dyn Host, chain: String, deadline: Duration) -> Result<(), EngineError> {

@@ -70,6 +70,7 @@ pub struct ReplicationTls {
 #[derive(Default)]
 struct Inner {
     local_certificate: Option<Certificate>,
+    needs_host_names: bool,
     /// `None`: the peer's agent replied, but is too old to publish a TLS identity.
     peers: BTreeMap<MemberId, Option<ServerTls>>,
     /// The TLS identity with which the agent's own sessions verify the servers of the cluster at another site.
@@ -121,6 +122,15 @@ impl ReplicationTls {
     #[must_use]
     pub fn certificate(&self) -> Option<Certificate> {
         self.inner().local_certificate.clone()
+    }
+
+    /// Makes MySQL present the agent's certificate from its next start, because the one that it generates names no host.
+    pub fn require_host_names(&self) {
+        self.inner().needs_host_names = true;
+    }
+
+    pub(crate) fn needs_host_names(&self) -> bool {
+        self.inner().needs_host_names
     }
 
     /// Records the TLS identity of the server of `member`. `None`: its agent is too old to publish one.
@@ -189,7 +199,8 @@ impl ReplicationTls {
     pub(crate) fn start_files(&self, kind: EngineKind) -> Vec<FileContent> {
         let mut inner = self.inner();
         let known: BTreeMap<MemberId, String> = inner.anchors().map(|(member, anchors)| (member, anchors.clone())).collect();
-        let own = inner.local_certificate.iter().flat_map(|own| certificate_files(kind, own));
+        let is_used = kind != EngineKind::Mysql || inner.needs_host_names;
+        let own = inner.local_certificate.iter().filter(|_| is_used).flat_map(|own| certificate_files(kind, own));
         let files = own.chain(known.iter().map(|(member, anchors)| anchors_file(*member, anchors))).collect();
         inner.written_anchors = known;
         files
@@ -320,15 +331,14 @@ impl Inner {
 }
 
 /// The file names of the certificate and key in the data directory. A clone never includes the key: PostgreSQL skips `pgsql_tmp*`
-/// files, and MariaDB copies only its own files.
+/// files, and MySQL and MariaDB copy only their own files.
 pub(crate) const POSTGRES_FILES: [&str; 2] = ["pgsql_tmp.regent.pem", "pgsql_tmp.regent.key"];
-const MARIADB_FILES: [&str; 2] = ["regent-server.pem", "regent-server.key"];
+const MYSQL_FAMILY_FILES: [&str; 2] = ["regent-server.pem", "regent-server.key"];
 
 fn certificate_files(kind: EngineKind, own: &Certificate) -> Vec<FileContent> {
     let [chain, key] = match kind {
         EngineKind::Postgres => POSTGRES_FILES,
-        EngineKind::Mariadb => MARIADB_FILES,
-        EngineKind::Mysql => return Vec::new(),
+        EngineKind::Mysql | EngineKind::Mariadb => MYSQL_FAMILY_FILES,
     };
     let file = |path: &str, text: &str| FileContent { path: path.into(), text: text.to_owned() };
     vec![file(key, own.key.reveal()), file(chain, &own.chain)]
@@ -347,8 +357,8 @@ pub(crate) fn anchors_path(data_dir: &Path, member: MemberId) -> PathBuf {
     data_dir.join(anchors_name(member))
 }
 
-/// The arguments that give MariaDB its certificate, unless the user has configured one.
-pub(crate) fn mariadb_arguments(config: &Config) -> Vec<String> {
+/// The arguments that give MySQL or MariaDB the agent's certificate, unless the user has configured one.
+pub(crate) fn certificate_arguments(config: &Config) -> Vec<String> {
     // The server accepts abbreviated option names and the `loose` prefix, so match those spellings too.
     let is_tls_option = |name: &str| {
         let name = canonical_name(name);
@@ -358,7 +368,7 @@ pub(crate) fn mariadb_arguments(config: &Config) -> Vec<String> {
     if config.wire.certificate().is_none() || config.server_settings.iter().any(|(name, _)| is_tls_option(name)) {
         return Vec::new();
     }
-    let [chain, key] = MARIADB_FILES.map(|name| config.data_dir.join(name));
+    let [chain, key] = MYSQL_FAMILY_FILES.map(|name| config.data_dir.join(name));
     vec![format!("--ssl-cert={}", chain.display()), format!("--ssl-key={}", key.display())]
 }
 
@@ -437,7 +447,7 @@ mod tests {
         let arguments = |settings: &[(&str, &str)]| {
             let config = config(settings);
             config.wire.set_certificate(Certificate { chain: "c".to_owned(), key: Secret::new("k") });
-            mariadb_arguments(&config)
+            certificate_arguments(&config)
         };
         assert_eq!(
             arguments(&[("ssl_cipher", "x")]),
@@ -446,6 +456,6 @@ mod tests {
         for name in ["ssl_cert", "ssl-key", "loose-ssl-ca", "ssl_ce"] {
             assert_eq!(arguments(&[(name, "x")]), Vec::<String>::new(), "{name}");
         }
-        assert_eq!(mariadb_arguments(&config(&[])), Vec::<String>::new(), "a temporary server gets no TLS arguments");
+        assert_eq!(certificate_arguments(&config(&[])), Vec::<String>::new(), "a temporary server gets no TLS arguments");
     }
 }

@@ -86,7 +86,7 @@ pub(super) fn start(config: &Config) -> Start {
     args.extend(character_set_option(config));
     // The user's parameters override the defaults above. Regent's managed ones come last, so that they win even if validation
     // failed to refuse a conflicting user parameter.
-    args.extend(replication_tls::mariadb_arguments(config));
+    args.extend(replication_tls::certificate_arguments(config));
     let custom = config.server_settings.iter();
     let custom = custom.filter(|(name, value)| !is_scheduler(name) && is_applied(EngineKind::Mariadb, name, value));
     args.extend(custom.map(|(name, value)| format!("--{name}={value}")));
