@@ -8,7 +8,7 @@ set -e
 systemctl stop regent-join.service 2>/dev/null || true
 
 # The agent stops before the supervisor, so that a primary can switch over.
-for unit in regent-proxy regent-agent regent-archive regent-supervisor; do
+for unit in regent-virtual-ip regent-proxy regent-agent regent-archive regent-supervisor; do
   [ ! -d /run/systemd/system ] || systemctl stop "$unit.service"
   systemctl disable --quiet --no-reload "$unit.service" || true
 done

@@ -39,7 +39,8 @@ enum Command {
     /// Create a cluster on this host, adopting any existing data, and print the command that adds other hosts.
     #[command(after_help = "Examples:
   regent init --cluster shop --dry-run
-  regent init --cluster shop --address 10.0.0.1 --json")]
+  regent init --cluster shop --address 10.0.0.1 --json
+  regent init --cluster shop --fencing-file fencing.yaml --virtual-ip 10.0.0.100")]
     Init(regent_setup::init::Args),
     /// Add this host to a cluster, as a replica or a witness.
     #[command(after_help = "Examples:
@@ -56,6 +57,10 @@ enum Command {
   regentctl token create web --role proxy --cluster | regent setup-proxy
   regent setup-proxy --agent 10.0.0.1:8008,10.0.0.2:8008 --cacert ca.pem --token-file proxy-token")]
     SetupProxy(regent_setup::proxy::Args),
+    /// Print the keepalived configuration for the virtual IP. regent-virtual-ip.service runs this command.
+    #[command(after_help = "Examples:
+  regent virtual-ip > keepalived.conf")]
+    VirtualIp(regent_setup::virtual_ip::Args),
     /// Answer `regent join` until the token expires. `regent init` starts this process.
     #[command(hide = true)]
     JoinService(regent_setup::join_service::Args),
@@ -269,9 +274,12 @@ impl Command {
             }
             Self::Restore(_) | Self::VerifyBackup(_) | Self::Volume(_) => Reason::RestoreFailed,
             Self::Adopt(_) | Self::Migrate(_) => Reason::MigrationFailed,
-            Self::Init(_) | Self::Join(_) | Self::JoinService(_) | Self::ReplaceCa(_) | Self::SetupProxy(_) => {
-                Reason::SetupFailed
-            }
+            Self::Init(_)
+            | Self::Join(_)
+            | Self::JoinService(_)
+            | Self::ReplaceCa(_)
+            | Self::SetupProxy(_)
+            | Self::VirtualIp(_) => Reason::SetupFailed,
             Self::Upgrade(_) => Reason::UpgradeFailed,
             Self::Completion { .. } | Self::Manpages { .. } => Reason::InvalidRequest,
             Self::Certs(_) | Self::Versions | Self::Install { .. } | Self::Carry { .. } | Self::Folder { .. } => {
@@ -283,7 +291,9 @@ impl Command {
 
 fn main() -> ExitCode {
     regent_sys::build::set_commit(env!("BUILD_COMMIT"));
-    if let Some(code) = regent_supervisor::main_if_internal(std::env::args_os()) {
+    if let Some(code) =
+        regent_supervisor::main_if_internal(std::env::args_os()).or_else(regent_node::fencing::ipmitool::exec_if_requested)
+    {
         return code;
     }
     let command = match Cli::try_parse() {
@@ -319,6 +329,7 @@ fn main() -> ExitCode {
         Command::Join(args) => regent_setup::join::run(&args),
         Command::ReplaceCa(args) => regent_setup::replace_ca::run(&args),
         Command::SetupProxy(args) => regent_setup::proxy::run(&args),
+        Command::VirtualIp(args) => regent_setup::virtual_ip::run(&args),
         Command::JoinService(args) => regent_setup::join_service::run(&args),
         Command::Archive(args) => archiver::run(&args),
         Command::Certs(args) => create_certs(&args),

@@ -54,6 +54,11 @@ pub trait Backend: Send + Sync {
         SiteView::default()
     }
 
+    /// Whether this member may hold the virtual IP; `/virtual-ip` answers 503 when not.
+    fn may_hold_virtual_ip(&self) -> bool {
+        false
+    }
+
     /// Whether the agent's own loops make progress; `/liveness` answers 503 when not.
     fn alive(&self) -> bool {
         true

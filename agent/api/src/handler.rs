@@ -81,13 +81,20 @@ impl Handler {
             };
         }
         let is_read = head.method == Method::GET || head.method == Method::HEAD;
+        if is_read && path == "/virtual-ip" {
+            let is_eligible = self.backend.may_hold_virtual_ip();
+            return json_reply(
+                if is_eligible { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE },
+                &json!({ "eligible": is_eligible }),
+            );
+        }
         if is_read && public::PATHS.contains(&path) {
             return self.handle_public(path, &head.headers, peer).await;
         }
         let (methods, private): (_, &[Method]) = match path {
             "/config" => ("GET, HEAD, PATCH, PUT", &[Method::PATCH, Method::PUT]),
             "/parameters" | "/unlogged-tables" | "/warming" | "/proxies" => ("GET", &[Method::GET]),
-            "/journal" | "/configuration" | "/restart" => ("GET, POST", &[Method::GET, Method::POST]),
+            "/journal" | "/configuration" | "/restart" | "/fencing" => ("GET, POST", &[Method::GET, Method::POST]),
             "/log-level" => ("PUT", &[Method::PUT]),
             "/backups" | "/restore" => ("GET, HEAD, POST", &[Method::POST]),
             "/switchover"
@@ -110,7 +117,7 @@ impl Handler {
             path if proxy::PATHS.contains(&path) => ("POST", &[Method::POST]),
             path if path == "/whoami" || Topic::from_path(path, &query).is_some() => ("GET", &[Method::GET]),
             path if path.starts_with(MEMBERS_PREFIX) => ("DELETE", &[Method::DELETE]),
-            path if public::PATHS.contains(&path) => ("GET, HEAD", &[]),
+            path if path == "/virtual-ip" || public::PATHS.contains(&path) => ("GET, HEAD", &[]),
             _ => return error_reply(StatusCode::NOT_FOUND, "no such path: see /cluster, /patroni, /history, /config, /metrics"),
         };
         if !private.contains(&head.method) {

@@ -17,8 +17,18 @@ use tokio::sync::Semaphore;
 use crate::ActError;
 use crate::body::{Reply, reply};
 
-pub(crate) const PATHS: [&str; 9] =
-    ["/configuration", "/objects", "/parameters", "/restart", "/kill", "/sql", "/unlogged-tables", "/warming", "/proxies"];
+pub(crate) const PATHS: [&str; 10] = [
+    "/configuration",
+    "/objects",
+    "/parameters",
+    "/restart",
+    "/kill",
+    "/sql",
+    "/unlogged-tables",
+    "/warming",
+    "/proxies",
+    "/fencing",
+];
 /// A change waits for every server's validation, and for the backup repository. A switchover waits for its drain.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 static TUNNELS: Semaphore = Semaphore::const_new(16);

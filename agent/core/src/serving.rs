@@ -53,6 +53,12 @@ impl Serving {
         let (reason, message) = match check_cluster(view) {
             // Writes succeed even without a Raft leader, because a lease outlasts an election.
             Ok(()) => return Self { ok: true, ..Self::default() },
+            Err(_)
+                if let Some(reason) =
+                    [Reason::FencingFailed, Reason::TakeoverUnsafe].into_iter().find(|reason| reason.is_in(&view.status)) =>
+            {
+                (reason, view.status.clone())
+            }
             Err(_) if view.leader.is_none() && view.primary.is_some() => {
                 (Reason::QuorumLost, "quorum is lost: no majority of the agents is connected".to_owned())
             }

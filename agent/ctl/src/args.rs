@@ -92,6 +92,14 @@ pub(crate) enum Command {
   regentctl switchover --to m2 --wait 10m
   regentctl switchover --keep-sessions --drain-timeout 10s")]
     Switchover(crate::change::SwitchoverArgs),
+    /// Check the fence devices of a two-member cluster, without switching anything off.
+    #[command(after_help = "Examples:
+  regentctl fencing
+  regentctl fencing confirm m1")]
+    Fencing {
+        #[command(subcommand)]
+        command: Option<crate::fencing::FencingCommand>,
+    },
     /// Show how warm each replica's cache is.
     #[command(after_help = "Examples:
   regentctl warming

@@ -20,6 +20,7 @@ mod console;
 mod database_ca;
 mod doctor;
 mod failure;
+mod fencing;
 mod host_access;
 mod journal;
 mod list;
@@ -161,6 +162,7 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Kill(args) => sql::kill(&client, &args, output).await,
         Command::Token { command } => token::run_in_cluster(&client, &command, output).await,
         Command::Reinit { member, force, yes } => change::reclone(&client, &member, force, yes, output).await,
+        Command::Fencing { command } => fencing::run(&client, command, output).await,
         Command::Warming => warming::run(&client, output).await,
         Command::Verify { member, now, wait } => verify::run(&client, member.as_deref(), now, wait, output).await,
         Command::Recover { member, dry_run, yes } => change::recover(&client, &member, dry_run, yes, output).await,

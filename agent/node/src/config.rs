@@ -17,6 +17,7 @@ mod passwords;
 pub mod source;
 #[cfg(test)]
 mod tests;
+mod virtual_ip;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -33,6 +34,7 @@ use regent_core::settings::InitialSettings;
 use regent_core::state::Tags;
 use regent_journal::watch::BackupPlan;
 use serde::Deserialize;
+pub use virtual_ip::VirtualIp;
 
 /// A member's configuration file.
 #[derive(Clone, Debug, Deserialize)]
@@ -97,6 +99,14 @@ pub struct Config {
     /// This member only votes and has no database. Must match its entry in `members`. Default: `false`.
     #[serde(default)]
     pub witness: bool,
+    /// File of the devices for [power fencing](../start/power-fencing.md) between two members. Use the same file on both. The
+    /// agent reads it when it starts. Default: none.
+    #[serde(default)]
+    pub fencing_file: Option<PathBuf>,
+    /// A [virtual IP](../connect/virtual-ip.md), on which the router also listens. Use the same address on all database members.
+    /// Default: none.
+    #[serde(default)]
+    pub virtual_ip: Option<VirtualIp>,
     /// List of the addresses and networks (CIDR) from which the router
     /// [accepts clients](../security/authentication.md#address-rules). Use the same list on all members, including witnesses.
     /// Default: all addresses.

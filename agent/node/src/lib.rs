@@ -10,6 +10,7 @@ mod compat;
 pub mod config;
 pub mod disk_reserve;
 pub mod external;
+pub mod fencing;
 pub mod logs;
 pub mod own_binary;
 pub mod pod;

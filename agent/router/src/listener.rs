@@ -21,10 +21,15 @@ const BACKLOG: u32 = 1024;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Listens with `SO_REUSEADDR`, so that the address can be bound immediately after a restart.
-pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+/// Listens with `SO_REUSEADDR`, so that the address can be bound immediately after a restart. A virtual address need not
+/// be on this host yet.
+pub(crate) fn listen(address: SocketAddr, is_virtual: bool) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
+    // Linux applies this option to IPv6 sockets too.
+    if is_virtual {
+        socket2::SockRef::from(&socket).set_freebind_v4(true)?;
+    }
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -109,6 +109,17 @@ impl Router {
         dns: Arc<DnsCache>,
         clients: Vec<Network>,
     ) -> Result<Self, RouterError> {
+        Self::start_with_virtual_ip(options, registry, dns, clients, None)
+    }
+
+    /// Like [`Self::start_for_clients`], but also listens on an address that moves between hosts.
+    pub fn start_with_virtual_ip(
+        options: RouterOptions,
+        registry: &Registry,
+        dns: Arc<DnsCache>,
+        clients: Vec<Network>,
+        virtual_ip: Option<IpAddr>,
+    ) -> Result<Self, RouterError> {
         let allowed = Arc::new(AllowList::new(clients));
         let metrics = RouterMetrics::register(registry)?;
         let (sender, table) = watch::channel(Arc::new(RouteTable::default()));
@@ -142,25 +153,16 @@ impl Router {
                 stop: stop.clone(),
             })
         };
-        let (listener, read_write) = open(options.read_write)?;
-        let read_only = options.read_only.map(open).transpose()?;
-        let read_only_address = read_only.as_ref().map(|(_, address)| *address);
-        tasks.spawn(accept(
-            listener,
-            port(PortKind::ReadWrite, "read_write"),
-            Arc::clone(&connections),
-            tasks.clone(),
-            Arc::clone(&workers),
-        ));
-        if let Some((listener, _)) = read_only {
-            tasks.spawn(accept(
-                listener,
-                port(PortKind::ReadOnly, "read_only"),
-                connections,
-                tasks.clone(),
-                Arc::clone(&workers),
-            ));
-        }
+        let serve = |(listeners, address): (Vec<TcpListener>, SocketAddr), port: Arc<Port>| {
+            for listener in listeners {
+                tasks.spawn(accept(listener, Arc::clone(&port), Arc::clone(&connections), tasks.clone(), Arc::clone(&workers)));
+            }
+            address
+        };
+        let read_write = open(options.read_write, virtual_ip)?;
+        let read_only = options.read_only.map(|address| open(address, virtual_ip)).transpose()?;
+        let read_write = serve(read_write, port(PortKind::ReadWrite, "read_write"));
+        let read_only_address = read_only.map(|opened| serve(opened, port(PortKind::ReadOnly, "read_only")));
         tracing::info!(%read_write, read_only = ?read_only_address, "The router is listening");
         let handle = RouterHandle { table: Arc::new(sender), proxy_headers, workers };
         Ok(Self { handle, read_write, read_only: read_only_address, stop, tasks })
@@ -204,11 +206,17 @@ impl Drop for Router {
     }
 }
 
-fn open(address: SocketAddr) -> Result<(TcpListener, SocketAddr), RouterError> {
-    let failed = |source| RouterError::Listen { address, source };
-    let listener = listen(address).map_err(failed)?;
-    let local = listener.local_addr().map_err(failed)?;
-    Ok((listener, local))
+/// Returns the listeners of one port, and the address of the first.
+fn open(address: SocketAddr, virtual_ip: Option<IpAddr>) -> Result<(Vec<TcpListener>, SocketAddr), RouterError> {
+    let failed = |address| move |source| RouterError::Listen { address, source };
+    let mut listeners = vec![listen(address, false).map_err(failed(address))?];
+    let bound = listeners[0].local_addr().map_err(failed(address))?;
+    // The IPv6 wildcard covers IPv4 too.
+    let is_covered = |ip: &IpAddr| address.ip().is_unspecified() && (ip.is_ipv4() || address.is_ipv6());
+    if let Some(second) = virtual_ip.filter(|ip| !is_covered(ip)).map(|ip| SocketAddr::new(ip, bound.port())) {
+        listeners.push(listen(second, true).map_err(failed(second))?);
+    }
+    Ok((listeners, bound))
 }
 
 impl RouterHandle {

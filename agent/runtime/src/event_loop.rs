@@ -13,6 +13,7 @@ mod handler;
 mod leadership;
 mod listener;
 mod outage;
+mod power_fencing;
 mod proxy_view;
 mod replicated_state;
 mod routing;
@@ -26,9 +27,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 pub(crate) use event::Event;
+pub(crate) use power_fencing::FencingEvent;
 use regent_core::coordinator::{self, Coordinator};
 use regent_core::member::{self, Member, Record};
 use regent_core::message::{Answer, Renew, RenewReply};
+use regent_core::power_fencing::{FencingState, HEARTBEAT_INTERVAL};
 use regent_core::view::{ClusterView, ProbeView};
 use regent_core::{Ballot, Clocks, Epoch, MemberId, pace};
 use regent_engine::traits::DatabaseEngine;
@@ -77,6 +80,8 @@ pub(crate) struct Runtime {
     /// Cancelled when the running operation's goal is superseded.
     op_superseded: CancellationToken,
     routing: Routing,
+    /// `None` without a `fencing_file`.
+    fencing: Option<power_fencing::PowerFencing>,
     proxy_view: proxy_view::ProxyView,
     router: regent_router::RouterHandle,
     probes: BTreeMap<String, ProbeView>,
@@ -121,7 +126,7 @@ impl Runtime {
         self.on_state();
         self.on_leadership();
         // Keep running until the member has left the cluster, because a Raft leader renews no lease once its loop has stopped.
-        while !self.done || self.departure.as_ref().is_some_and(|departure| !departure.may_exit()) {
+        while !self.done || self.departure.as_ref().is_some_and(|departure| !departure.may_exit()) || self.waits_for_votes() {
             // Events never postpone a tick.
             next_tick = next_tick.min(tokio::time::Instant::now() + self.tick_interval());
             tokio::select! {
@@ -150,9 +155,10 @@ impl Runtime {
     /// How long the loop may wait for events before it ticks.
     fn tick_interval(&self) -> Duration {
         let interval = pace::next_tick(&self.member, self.coordinator.as_ref().map(|(_, coordinator)| coordinator), clock::now());
-        if self.routing.is_holding_clients() {
+        if self.routing.is_holding_clients() || self.shared.fencing.borrow().status.state == FencingState::Fencing {
             return interval.min(pace::TICK);
         }
+        let interval = if self.fencer().is_some() { interval.min(HEARTBEAT_INTERVAL) } else { interval };
         if self.is_status_watched() { interval.min(status::FETCH_INTERVAL) } else { interval }
     }
 
@@ -163,6 +169,7 @@ impl Runtime {
             self.coordinator_step(coordinator::Input::Tick { wall_ms: clock::wall_ms() });
             self.propose_bootstrap();
         }
+        self.on_fencing_event(FencingEvent::Input(regent_core::power_fencing::Input::Tick));
         self.outage.update(&self.member, &self.metrics);
         self.fetch_leader_view();
         self.propose_member_info();

@@ -14,6 +14,7 @@ mod membership;
 mod notify;
 mod operations;
 mod performance;
+mod power_fencing;
 mod process;
 mod proxies;
 mod security;

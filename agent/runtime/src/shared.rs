@@ -79,6 +79,8 @@ pub(crate) struct Shared {
     pub(crate) startup_action: watch::Sender<StartupAction>,
     /// No quorum was confirmed for a whole lease.
     pub(crate) quorum_lost: AtomicBool,
+    pub(crate) may_hold_virtual_ip: AtomicBool,
+    pub(crate) fencing: watch::Sender<crate::power_fencing::Published>,
     /// Unix time of the last request for the cluster status.
     pub(crate) status_requested_ms: AtomicU64,
     /// Unix time of the last health check or metrics scrape.

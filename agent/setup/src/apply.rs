@@ -47,6 +47,7 @@ pub(crate) fn preflight(plan: &Plan) -> anyhow::Result<Vec<TcpListener>> {
     let remedy = "the data directory needs an empty parent. Move the contents away, or give `regent init` another --data-dir";
     data_parent(&config).map_or(Ok(()), |parent| host::require_empty(parent, remedy))?;
     plan.disable.iter().try_for_each(Instance::require_stoppable)?;
+    config.virtual_ip.iter().try_for_each(crate::virtual_ip::preflight)?;
     let listen = &config.listen;
     let ports = [listen.peer, listen.api, listen.read_write].into_iter().chain(listen.read_only);
     let mut listeners = ports.map(|port| host::listen(listen.host, port)).collect::<Result<Vec<_>, _>>()?;
@@ -164,9 +165,9 @@ pub(crate) fn certificates(id: MemberId) -> anyhow::Result<Vec<File>> {
 }
 
 /// Reads the files in `/etc/regent` that `config` names, and decides which group may read each. The archiver may not read the
-/// files for API tokens and notifications.
+/// files for API tokens, notifications and fence devices.
 pub(crate) fn shared_files(config: &str, witness: bool) -> anyhow::Result<Vec<File>> {
-    let for_archiver = config_text::without_keys(config, &["token_file", "named_tokens_file", "notifications"]);
+    let for_archiver = config_text::without_keys(config, &["token_file", "named_tokens_file", "notifications", "fencing_file"]);
     let for_archiver = config_text::named_files(&for_archiver, witness)?;
     let copy = |path| {
         let readers = if for_archiver.contains(path) { Readers::AgentAndArchiver } else { Readers::Agent };

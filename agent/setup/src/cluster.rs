@@ -71,6 +71,26 @@ pub(crate) async fn wait_until_ready(config: &Config, max_wait: Duration) -> any
     wait(config, max_wait, |view| not_ready_reason(view, id)).await
 }
 
+/// Gives two members with power fencing a moment to become ready. The summary shows what is still missing.
+pub(crate) async fn wait_for_fencing(config: &Config, ready: ClusterView) -> ClusterView {
+    if config.fencing_file.is_none() {
+        return ready;
+    }
+    match wait(config, Duration::from_secs(30), fencing_problem).await {
+        Ok(view) => view,
+        Err(_) => view(config).await.unwrap_or(ready),
+    }
+}
+
+fn fencing_problem(view: &ClusterView) -> Option<String> {
+    let mut warnings = view.members.iter().flat_map(|member| &member.warnings);
+    let problem = warnings.find(|text| Reason::FencingNotReady.is_in(text) || Reason::FenceDeviceFailed.is_in(text));
+    let lacks_vote = || {
+        view.members.iter().find(|member| !member.standing.is_empty()).map(|member| format!("{} has no vote yet", member.name))
+    };
+    problem.cloned().or_else(lacks_vote)
+}
+
 fn not_ready_reason(view: &ClusterView, id: MemberId) -> Option<String> {
     let Some(me) = view.members.iter().find(|member| member.id == id) else { return Some("it is not a member".to_owned()) };
     if me.server == ServerStatus::Recloning {
@@ -92,6 +112,8 @@ pub(crate) fn summary(config: &Config, view: &ClusterView) -> String {
     let databases = view.members.iter().filter(|member| member.role != Role::Witness).count();
     let advice = match (view.members.len(), databases) {
         (_, ..=1) => " The data has only one copy until a replica joins.",
+        (2, _) if config.fencing_file.is_some() && fencing_problem(view).is_none() => " Each member can fence the other.",
+        (2, _) if config.fencing_file.is_some() => " Power fencing is NOT ready: run `regentctl fencing`.",
         (2, _) => " Automatic failover needs a third member, which may be a witness.",
         _ => "",
     };

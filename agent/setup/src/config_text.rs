@@ -102,7 +102,7 @@ pub(crate) fn for_member(template: &str, id: MemberId, machine: &Machine, member
         text = text.split_inclusive('\n').map(|line| if line.starts_with("  cache_mb:") { &cache } else { line }).collect();
         text += &format!("supervisor: {{ socket: /run/regent/supervisor.sock, command: [{binary}], user: {user} }}\n");
     } else {
-        text = without_keys(&text, &["database"]) + "witness: true\n";
+        text = without_keys(&text, &["database", "fencing_file", "virtual_ip"]) + "witness: true\n";
     }
     with_members(&text, members)
 }
@@ -139,7 +139,7 @@ pub(crate) fn parse(text: &str) -> anyhow::Result<Config> {
     serde_saphyr::from_str(text).with_context(|| Reason::ConfigInvalid.tag("cannot use the first host's configuration"))
 }
 
-/// The values of all `…_file` keys, except database parameters. A witness gets no database or backup credentials.
+/// The values of all `…_file` keys, except database parameters. A witness gets no database, backup or fencing credentials.
 pub(crate) fn named_files(text: &str, witness: bool) -> anyhow::Result<Vec<PathBuf>> {
     fn collect(key: &str, value: &Value) -> Vec<PathBuf> {
         match value {
@@ -149,7 +149,7 @@ pub(crate) fn named_files(text: &str, witness: bool) -> anyhow::Result<Vec<PathB
             _ => Vec::new(),
         }
     }
-    let text = without_keys(text, if witness { &["database", "backup"] } else { &[] });
+    let text = without_keys(text, if witness { &["database", "backup", "fencing_file"] } else { &[] });
     Ok(collect("", &serde_saphyr::from_str(&text)?))
 }
 

@@ -1,6 +1,6 @@
 //! `regent init`: sets up the first member and prints the `regent join` line.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,13 +8,16 @@ use anyhow::{Context as _, ensure};
 use regent_core::versions::Version;
 use regent_core::{EngineKind, MemberId, Reason};
 use regent_node::config::Config;
+use regent_node::fencing::FencingFile;
 use regent_sys::fs;
 use serde_json::json;
 
 use crate::apply::{self, SetupState};
 use crate::config_text::{self, Machine, NewCluster};
 use crate::plan::{self, File, Plan, Readers};
-use crate::{CA_DIR, CONFIG, DATA_DIR, ETC, Options, adopt, cluster, host, instance, join_service, server, token};
+use crate::{
+    CA_DIR, CONFIG, DATA_DIR, ETC, Options, adopt, cluster, fencing, host, instance, join_service, server, token, virtual_ip,
+};
 
 const FIRST_MEMBER_ID: MemberId = MemberId(1);
 
@@ -35,6 +38,12 @@ pub struct Args {
     /// Derive the timings from this lease instead of the default stall tolerance of 5 s.
     #[arg(long, value_name = "MS")]
     lease_ms: Option<u64>,
+    /// Fail over between two hosts without a witness, with the fence devices in this file. It is copied to /etc/regent.
+    #[arg(long, value_name = "FILE")]
+    fencing_file: Option<PathBuf>,
+    /// Keep this unused address on a member whose router works. Needs keepalived.
+    #[arg(long, value_name = "IP")]
+    virtual_ip: Option<IpAddr>,
     /// Accept `regent join` on this port.
     #[arg(long, value_name = "PORT", default_value_t = 7002, value_parser = clap::value_parser!(u16).range(1024..))]
     join_port: u16,
@@ -95,7 +104,7 @@ fn plan(args: &Args) -> anyhow::Result<Plan> {
     let address = args.options.address.map_or_else(host::address, Ok)?;
     let cache_mb = plan::cache_mb(engine, host::memory_mb(), args.options.cache_mb)?;
     let settings = old.is_none().then(|| plan::server_settings(&server, cache_mb));
-    let template = config_text::template(&NewCluster {
+    let mut template = config_text::template(&NewCluster {
         name: args.cluster.as_deref().unwrap_or("main"),
         engine,
         data_dir: args.data_dir.as_deref().unwrap_or_else(|| Path::new(DATA_DIR)),
@@ -103,13 +112,26 @@ fn plan(args: &Args) -> anyhow::Result<Plan> {
         lease_ms: args.lease_ms,
         adopts_existing_data: old.is_some(),
     });
+    let devices = read_fencing_file(args)?;
+    template.extend(devices.as_ref().map(|_| format!("fencing_file: {}\n", fencing::FILE)));
+    template.extend(args.virtual_ip.map(|address| format!("virtual_ip: {{ address: {} }}\n", json!(address))));
     let machine = Machine { address, server: Some(server), cache_mb };
     let mut plan = Plan { disable: instances, adopt: old, ..Plan::new(&template, FIRST_MEMBER_ID, &machine, &[])? };
     plan.files.extend(initial_files(settings));
     plan.overrides_cache = args.options.cache_mb.is_some();
     let _listeners = (apply::preflight(&plan)?, host::listen(address, args.join_port)?);
+    args.virtual_ip.iter().try_for_each(|address| virtual_ip::require_unused(SocketAddr::new(*address, args.join_port)))?;
+    if let Some(text) = devices {
+        let file = FencingFile::parse(&text).with_context(|| Reason::ConfigInvalid.tag("cannot use --fencing-file"))?;
+        fencing::check_devices(&file, address, false)?;
+        plan.files.push(File::new(fencing::FILE, Readers::Agent, text));
+    }
     plan.adopt.iter().try_for_each(|old| adopt::dry_run(&plan, old, &args.adoption))?;
     Ok(plan)
+}
+
+fn read_fencing_file(args: &Args) -> anyhow::Result<Option<String>> {
+    args.fencing_file.as_ref().map(apply::read).transpose()
 }
 
 /// The token and password files. `settings` is `None` for an adopted server, which has its own accounts and parameters.
@@ -128,8 +150,16 @@ fn initial_files(settings: Option<String>) -> Vec<File> {
 /// requested one.
 fn require_unchanged(args: &Args, config: &Config) -> anyhow::Result<()> {
     let data_dir = config.database.as_ref().map(|database| &database.data_dir);
+    // The copy does not exist before the bootstrap.
+    let is_installed =
+        |text: String| config.fencing_file.as_ref().is_some_and(|path| apply::read(path).ok().is_none_or(|copy| copy == text));
     crate::require_unchanged(&[
         ("--cluster", args.cluster.as_ref().is_none_or(|name| *name == config.cluster)),
+        ("--fencing-file", read_fencing_file(args)?.is_none_or(is_installed)),
+        (
+            "--virtual-ip",
+            args.virtual_ip.is_none() || args.virtual_ip == config.virtual_ip.as_ref().map(|virtual_ip| virtual_ip.address),
+        ),
         ("--engine", args.engine.is_none_or(|engine| engine == config.engine)),
         ("--port", args.port.is_none_or(|port| port == config.server_ports()[0])),
         ("--data-dir", args.data_dir.is_none() || args.data_dir.as_ref() == data_dir),
@@ -159,6 +189,7 @@ fn bootstrap(args: &Args, plan: &Plan, config: &Config, lock: &fs::File) -> anyh
 async fn enable_joining(args: &Args, config: &Config, changed: bool) -> anyhow::Result<()> {
     let view = cluster::wait_until_ready(config, args.options.timeout).await?;
     cluster::wait(config, args.options.timeout, crate::replace_ca::distrusting_member).await?;
+    virtual_ip::require_working(config).await?;
     let address = SocketAddr::new(config.listen.host, args.join_port);
     let token = join_service::start(address, args.token_ttl).await?;
     let quote = if address.is_ipv6() { "'" } else { "" };
@@ -173,7 +204,8 @@ async fn enable_joining(args: &Args, config: &Config, changed: bool) -> anyhow::
         return Ok(());
     }
     println!("{}", cluster::summary(config, &view));
-    println!("Clients connect to port {} of any member.", config.listen.read_write);
+    let host = config.virtual_ip.as_ref().map_or_else(|| "any member".to_owned(), |virtual_ip| virtual_ip.address.to_string());
+    println!("Clients connect to port {} of {host}.", config.listen.read_write);
     if let Some(app) = config.database.as_ref().and_then(|database| database.application.as_ref()) {
         println!("The password of the user {} is in {}.", app.user, app.password_file.display());
     }

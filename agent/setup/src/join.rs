@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use regent_core::Reason;
 use regent_core::versions::Version;
 use regent_node::config::Config;
+use regent_node::fencing::FencingFile;
 use tokio::time::{Instant, sleep};
 
 use crate::apply::{self, SetupState};
@@ -77,6 +78,8 @@ async fn join(args: &Args, token: &Token) -> anyhow::Result<()> {
     }
     let config = Config::load(Path::new(CONFIG))?;
     let view = cluster::wait_until_ready(&config, args.options.timeout).await?;
+    let view = cluster::wait_for_fencing(&config, view).await;
+    crate::virtual_ip::require_working(&config).await?;
     warn_of_client_rules(&config);
     if args.options.json {
         println!("{}", plan::outcome(&config, pending.is_some()));
@@ -107,6 +110,11 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
     let _listeners = apply::preflight(&draft)?;
     protocol::require_reachable("this host", &cluster.endpoints).await?;
     client.call::<()>(Call::Probe(candidate)).await?;
+    let is_second = !args.witness && config_text::parse(&draft.config)?.members.len() == 2;
+    if is_second && let Some(text) = client.call::<Option<String>>(Call::FencingFile).await? {
+        crate::fencing::check_devices(&FencingFile::parse(&text)?, candidate.address, true)?;
+    }
+
     if args.options.dry_run {
         return Ok(draft);
     }

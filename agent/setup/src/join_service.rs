@@ -121,6 +121,7 @@ async fn handle(args: &Args, request: Request, slot: &Slot) -> anyhow::Result<Va
     });
     let view = view.await.ok().with_context(|| Reason::Unavailable.tag("the cluster has no primary: see `regentctl list`"))?;
     Ok(match call {
+        Call::FencingFile => json!(config.fencing_file.as_ref().map(apply::read).transpose()?),
         Call::Describe => json!(describe(&view).await?),
         Call::Probe(candidate) => {
             let new = Peer::new(view.next_id, candidate.address, candidate.witness, &config);

@@ -18,6 +18,7 @@ mod adopt;
 mod apply;
 mod cluster;
 mod config_text;
+mod fencing;
 mod host;
 pub mod init;
 mod instance;
@@ -29,6 +30,7 @@ pub mod proxy;
 pub mod replace_ca;
 mod server;
 mod token;
+pub mod virtual_ip;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

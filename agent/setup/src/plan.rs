@@ -64,6 +64,7 @@ impl Plan {
             files.extend((server.engine != EngineKind::Postgres).then(|| slow_log_rotation(server, &database.data_dir)));
             units.insert(0, "regent-supervisor".to_owned());
             units.push("regent-archive".to_owned());
+            units.extend(base.virtual_ip.is_some().then(|| crate::virtual_ip::UNIT.to_owned()));
         }
         Ok(Self { id, config, files, disable: Vec::new(), adopt: None, units, overrides_cache: false })
     }

@@ -42,6 +42,8 @@ pub(crate) enum Request {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Call {
+    /// Returns the text of the fencing file, if there is one.
+    FencingFile,
     /// Returns a [`Description`].
     Describe,
     /// Fails unless the service reaches the candidate's ports.

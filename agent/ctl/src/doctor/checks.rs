@@ -4,6 +4,7 @@
 mod address_rules;
 mod availability;
 mod backups;
+mod fencing;
 mod hosts;
 mod parameters;
 mod permissions;
@@ -24,10 +25,11 @@ enum Check {
     EachMember(fn(&Facts, &MemberView) -> Verdicts),
 }
 
-const CHECKS: [(&str, Check); 17] = [
+const CHECKS: [(&str, Check); 18] = [
     ("primary", Check::Cluster(availability::check_primary)),
     ("quorum", Check::Cluster(availability::check_quorum)),
     ("failover", Check::Cluster(availability::check_failover)),
+    ("fencing", Check::EachMember(fencing::check_member)),
     ("timings", Check::Cluster(availability::check_stall_tolerance)),
     ("members", Check::EachMember(availability::check_member)),
     ("ports", Check::EachMember(hosts::check_ports)),

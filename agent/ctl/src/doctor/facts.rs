@@ -2,6 +2,7 @@
 
 use regent_access::address_rules::AddressRules;
 use regent_core::backup::BackupStatus;
+use regent_core::power_fencing::FencingStatus;
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{MemberId, Settings};
 use serde::Deserialize;
@@ -43,6 +44,7 @@ pub(super) struct Agent {
     pub(super) address_rules: Fact<AddressRules>,
     pub(super) backups: Fact<BackupStatus>,
     pub(super) router: Fact<RouterPorts>,
+    pub(super) fencing: Fact<FencingStatus>,
 }
 
 /// The reply to `GET /patroni`, which tells which member an agent is.
@@ -64,6 +66,7 @@ pub(super) struct Build {
 pub(super) struct RouterPorts {
     pub(super) read_write_port: Option<u16>,
     pub(super) read_only_port: Option<u16>,
+    pub(super) virtual_ip: Option<std::net::IpAddr>,
 }
 
 /// An agent's clock is `ahead_ms ± error_ms` ahead of this machine's.

@@ -77,6 +77,7 @@ async fn query_agent(client: &Client, address: &str, cluster: Fact<Reply>) -> Ag
         address_rules: parse(read(&client.authenticated(), "/address-rules").await),
         backups: parse(read(client, "/backups").await),
         router: parse(read(&client.authenticated(), "/endpoints").await),
+        fencing: parse(read(&client.authenticated().with_min_timeout(crate::fencing::STATUS_TIMEOUT), "/fencing").await),
         cluster: parse(cluster),
     }
 }
@@ -86,6 +87,8 @@ fn ports(facts: &Facts, member: &MemberView) -> Vec<Port> {
     let mut ports = vec![("peer", member.peer_address.clone()), ("database", member.database_address.clone())];
     if let (Ok(router), Some((host, _))) = (facts.get(member, |agent| &agent.router), member.api_address.rsplit_once(':')) {
         ports.extend(router.read_write_port.map(|port| ("read-write", format!("{host}:{port}"))));
+        let shared = router.virtual_ip.zip(router.read_write_port).map(std::net::SocketAddr::from);
+        ports.extend(shared.map(|address| ("virtual IP", address.to_string())));
         ports.extend(router.read_only_port.map(|port| ("read-only", format!("{host}:{port}"))));
     }
     let known = ports.into_iter().filter(|(_, address)| !address.is_empty());

@@ -43,6 +43,7 @@ impl Config {
             }
         }
         self.check_member(&ids)?;
+        self.virtual_ip.iter().try_for_each(|virtual_ip| virtual_ip.check(self))?;
         super::notifications::check(&self.notifications)?;
         self.backup.as_ref().map_or(Ok(()), |backup| backup.check(&self.cluster, self.engine))?;
         self.check_backup_host()?;

@@ -59,6 +59,7 @@ impl Runtime {
                 let _sent = reply.send(obstacle);
             }
             Event::RestartServer(requested) => self.member.set_restart_requested(requested),
+            Event::Fencing(event) => self.on_fencing_event(event),
             Event::Stop => self.begin_shutdown(),
         }
     }

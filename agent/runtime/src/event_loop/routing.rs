@@ -37,6 +37,8 @@ pub(crate) struct Routing {
     serving: bool,
     /// When a quorum last confirmed a leader.
     quorum_confirmed_at: Clocks,
+    /// A quorum has confirmed a leader since this agent started.
+    had_quorum: bool,
     /// When each recent primary was last the route's primary. No reads are routed to it during its drain period.
     recent_primaries: BTreeMap<MemberId, Clocks>,
     last_route: Option<Route>,
@@ -121,6 +123,7 @@ impl Routing {
         let at = Clocks { boot: now.boot.saturating_sub(age), raw: now.raw.saturating_sub(age) };
         if at.raw > self.quorum_confirmed_at.raw {
             self.quorum_confirmed_at = at;
+            self.had_quorum = true;
         }
     }
 
@@ -165,7 +168,14 @@ impl Runtime {
             self.router.set(route.clone());
             self.routing.last_route = Some(route.clone());
         }
+        self.shared.may_hold_virtual_ip.store(self.may_hold_virtual_ip(&route), std::sync::atomic::Ordering::Relaxed);
         self.publish_view(now, &route, changed);
+    }
+
+    /// A host that boots behind a cut link must not attract clients. One that is about to fence its peer keeps them.
+    fn may_hold_virtual_ip(&self, route: &Route) -> bool {
+        let knows_primary = (self.routing.had_quorum && !route.refuse) || self.shared.fencing.borrow().may_take_over;
+        knows_primary && self.config.virtual_ip.is_some() && !self.member.expects_shutdown()
     }
 
     /// Whether clients may read from a replica, as far as this agent knows. Reads continue while a failover pauses its replication.

@@ -98,6 +98,7 @@ async fn run_agent(
     }
     let registry = ApiMetrics::registry(&config.cluster, &config.member.name)?;
     let api_metrics = Arc::new(ApiMetrics::register(&registry)?);
+    let fencing = super::power_fencing::PowerFencing::open(&config, &registry)?;
     let membership = joining::resolve_identity(&config, &api_metrics, &logs).await?;
     let me = membership.id;
     if let Some(exchange) = &config.exchange {
@@ -214,6 +215,7 @@ async fn run_agent(
         server_exited: CancellationToken::new(),
         op_superseded: CancellationToken::new(),
         routing: Routing::new(regent_node::clock::now()),
+        fencing,
         proxy_view: ProxyView::default(),
         router: router.handle(),
         probes: BTreeMap::new(),
@@ -298,6 +300,8 @@ fn new_shared(
         binlog_reset_position: AtomicU64::new(0),
         startup_action: watch::Sender::default(),
         quorum_lost: AtomicBool::new(false),
+        may_hold_virtual_ip: AtomicBool::new(false),
+        fencing: watch::Sender::default(),
         status_requested_ms: AtomicU64::new(0),
         last_loop_ms: AtomicU64::new(0),
         cached_status: RwLock::new(Arc::default()),
@@ -353,7 +357,8 @@ fn start_router(
         max_held: HELD_CLIENTS_MAX,
         tells_origins: config.tell_client_addresses,
     };
-    Ok(Router::start_for_clients(options, registry, dns, config.router_allow.clone())?)
+    let virtual_ip = config.virtual_ip.as_ref().map(|virtual_ip| virtual_ip.address);
+    Ok(Router::start_with_virtual_ip(options, registry, dns, config.router_allow.clone(), virtual_ip)?)
 }
 
 /// Raises the soft limit on open files, usually 1024, to the hard limit, because each routed client takes two.

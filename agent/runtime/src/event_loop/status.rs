@@ -8,6 +8,7 @@ use std::time::Duration;
 use regent_core::compat::UNREACHABLE;
 use regent_core::member::Record;
 use regent_core::message::{Report, Role, ServerStatus};
+use regent_core::power_fencing::{FencingState, FencingStatus};
 use regent_core::serving::WriteBlocker;
 use regent_core::settings::DEFAULT_BACKLOG_MS;
 use regent_core::state::Phase;
@@ -64,6 +65,7 @@ impl Runtime {
         report.warnings.extend(self.shared.external.as_ref().and_then(regent_node::external::ExternalPrimary::warnings));
         report.warnings.extend(self.shared.migration.warning());
         report.warnings.extend(self.shared.operations.warnings());
+        report.warnings.extend(self.shared.fencing.borrow().status.warnings());
     }
 
     pub(crate) fn member_view(&self, now: Clocks) -> MemberView {
@@ -190,6 +192,11 @@ impl Runtime {
         let membership = self.shared.membership_status.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
         if self.coordinator.is_some() && !membership.is_empty() {
             status = format!("{status}; {membership}");
+        }
+        if let FencingStatus { state: FencingState::Fencing | FencingState::Blocked, message, .. } =
+            &self.shared.fencing.borrow().status
+        {
+            status.clone_from(message);
         }
         let created = state.created.as_ref();
         ClusterView {

@@ -71,6 +71,10 @@ impl<B: Backend + 'static> Backend for ApiBridge<B> {
         self.backend.site()
     }
 
+    fn may_hold_virtual_ip(&self) -> bool {
+        self.backend.may_hold_virtual_ip()
+    }
+
     fn alive(&self) -> bool {
         self.backend.alive()
     }

@@ -246,6 +246,10 @@ impl Backend for AgentBackend {
         SiteView { servers: self.shared.server_tls(), beginnings }
     }
 
+    fn may_hold_virtual_ip(&self) -> bool {
+        self.alive() && self.shared.may_hold_virtual_ip.load(Ordering::Relaxed)
+    }
+
     fn alive(&self) -> bool {
         let last_loop = Duration::from_millis(self.shared.last_loop_ms.load(Ordering::Relaxed));
         clock::now().raw.saturating_sub(last_loop) < LIVENESS_TIMEOUT

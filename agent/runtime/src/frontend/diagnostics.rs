@@ -60,6 +60,7 @@ impl AgentDiagnostics {
         json!({
             "read_write_port": self.config.listen.read_write,
             "read_only_port": self.config.listen.read_only,
+            "virtual_ip": self.config.virtual_ip.as_ref().map(|virtual_ip| virtual_ip.address),
             "user": application.map(|application| &application.user),
             "database": application.map(|application| &application.database),
         })

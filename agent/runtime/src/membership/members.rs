@@ -8,11 +8,13 @@ use std::time::Duration;
 use regent_consensus::MembershipError;
 use regent_core::membership::{self, InactiveVoters, Next, Roster, Step};
 use regent_core::message::{Join, JoinReply, PeerReply, PeerRequest};
+use regent_core::power_fencing::VoteStep;
 use regent_core::state::{Applied, Command};
 use regent_core::{ClusterState, MemberId};
 use regent_node::clock;
 use tokio::time::{sleep, timeout};
 
+use crate::power_fencing::Published;
 use crate::shared::Shared;
 use crate::tick;
 
@@ -186,6 +188,7 @@ pub(crate) fn start(shared: &Arc<Shared>) {
     let shared = Arc::clone(shared);
     crate::task::spawn(async move {
         let (mut state, mut leadership) = (shared.consensus().state(), shared.consensus().leadership());
+        let mut fencing = shared.fencing.subscribe();
         let mut inactive_voters = InactiveVoters::default();
         loop {
             let is_leader = leadership.borrow_and_update().is_leader;
@@ -197,6 +200,7 @@ pub(crate) fn start(shared: &Arc<Shared>) {
             tokio::select! {
                 changed = state.changed() => if changed.is_err() { return },
                 changed = leadership.changed() => if changed.is_err() { return },
+                Ok(()) = fencing.changed() => {}
                 () = tick::sleep(pause), if is_leader => {}
             }
         }
@@ -207,14 +211,15 @@ pub(crate) fn start(shared: &Arc<Shared>) {
 async fn reconcile(shared: &Shared, state: &ClusterState, inactive_voters: &mut InactiveVoters) -> Duration {
     let roster = roster(shared, state);
     let lost = inactive_voters.check(clock::now(), state, &roster);
-    let next = membership::next(state, &roster);
-    let (status, pause) = match next {
-        Next::Settled => (String::new(), IDLE_POLL),
-        Next::Blocked(reason) => (reason, BLOCKED_POLL),
-        Next::Do(Step::Promote(_)) if roster.voters.len() == 1 && !shared.may_add_voter.load(Ordering::Relaxed) => {
+    let (status, pause) = match next_step(shared, state, &roster) {
+        Ok(None) => (String::new(), IDLE_POLL),
+        Err(reason) => (reason, BLOCKED_POLL),
+        Ok(Some(VoteStep::Membership(Step::Promote(_))))
+            if roster.voters.len() == 1 && !shared.may_add_voter.load(Ordering::Relaxed) =>
+        {
             ("waiting for the primary's supervisor to enforce the lease".to_owned(), BLOCKED_POLL)
         }
-        Next::Do(step) => match apply_step(shared, state, &step).await {
+        Ok(Some(step)) => match apply_step(shared, state, &step).await {
             Ok(()) => {
                 tracing::info!(?step, "Changed the membership");
                 (String::new(), Duration::from_millis(1))
@@ -241,6 +246,18 @@ async fn reconcile(shared: &Shared, state: &ClusterState, inactive_voters: &mut 
     pause
 }
 
+/// The next change, or why it must wait. With power fencing, the second member votes although there is no third.
+fn next_step(shared: &Shared, state: &ClusterState, roster: &Roster) -> Result<Option<VoteStep>, String> {
+    let Published { peer, vote_goal, .. } = *shared.fencing.borrow();
+    let peer = peer.filter(|peer| !state.retiring.contains(peer));
+    let vote_step = peer.zip(vote_goal).and_then(|(peer, goal)| goal.next_step(peer, roster));
+    match membership::next(state, roster) {
+        Next::Do(step) => Ok(Some(VoteStep::Membership(step))),
+        Next::Blocked(reason) if vote_step.is_none() && (peer.is_none() || state.members.len() > 2) => Err(reason),
+        _ => Ok(vote_step),
+    }
+}
+
 /// Raft's membership as this leader sees it.
 pub(crate) fn roster(shared: &Shared, state: &ClusterState) -> Roster {
     let raft = shared.consensus().metrics();
@@ -255,9 +272,14 @@ pub(crate) fn roster(shared: &Shared, state: &ClusterState) -> Roster {
     }
 }
 
-async fn apply_step(shared: &Shared, state: &ClusterState, step: &Step) -> Result<(), String> {
+async fn apply_step(shared: &Shared, state: &ClusterState, step: &VoteStep) -> Result<(), String> {
     let consensus = shared.consensus();
     let text = |error: MembershipError| error.to_string();
+    let step = match step {
+        VoteStep::Membership(step) => step,
+        VoteStep::Demote(id) => return consensus.demote_voter(*id, CHANGE_TIMEOUT).await.map_err(text),
+        other => return Err(format!("{other:?} is not supported")),
+    };
     match step {
         Step::Settle => consensus.finish_joint_consensus(CHANGE_TIMEOUT).await.map_err(text),
         Step::AddLearner(id) => {

@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::{change, drift, peer, policy, restart, status};
+use crate::power_fencing::api as fencing;
 use crate::security::user_accounts;
 use crate::shared::Shared;
 
@@ -134,6 +135,7 @@ impl regent_api::Operations for OperationsApi {
         match path {
             "/configuration" => Ok(self.with_configuration(describe_configuration)),
             "/restart" => Ok(restart::describe(&shared.state().operations.restart)),
+            "/fencing" => self.on_agent_runtime(false, Box::pin(async move { Ok(fencing::status(&shared).await) })).await,
             "/warming" => self.on_agent_runtime(false, Box::pin(async move { Ok(crate::warming::report(&shared).await) })).await,
             "/proxies" => Ok(json!({ "proxies": shared.proxies.tally().await.iter().map(describe_tally).collect::<Value>() })),
             "/unlogged-tables" => {
@@ -157,6 +159,7 @@ impl regent_api::Operations for OperationsApi {
         let work: BoxFuture<'static, _> = match path {
             "/configuration" => Box::pin(async move { change::run(&shared, parse(body)?, &actor, has_host_access).await }),
             "/restart" => Box::pin(async move { restart::request::run(&shared, parse(body)?).await }),
+            "/fencing" => Box::pin(async move { fencing::confirm(&shared, parse(body)?).await }),
             declared::PATH if !has_host_access => return Err(host_access_error("creating users")),
             declared::PATH => Box::pin(async move { user_accounts::declare(&shared, parse(body)?).await }),
             _ => return self.kill(&body).await,

@@ -51,6 +51,8 @@ pub(crate) enum Request {
     PrepareProxies { to: Option<MemberId>, policy: Policy },
     /// Have the proxies hold their sessions until the demotion.
     DrainProxies(Policy),
+    /// Exchange heartbeats between two members with power fencing.
+    FencingHeartbeat(regent_core::power_fencing::Heartbeat),
 }
 
 /// Boxed, because some requests make further calls.
@@ -66,6 +68,7 @@ fn answer(shared: &Arc<Shared>, from: MemberId, request: Request) -> BoxFuture<'
                 json!(shared.operations.journal.get().context("the agent is starting")?.read_for_peer(after).await?)
             }
             Request::HotSet(query) => warming::source::answer(shared, from, query).await?,
+            Request::FencingHeartbeat(heartbeat) => json!(crate::power_fencing::answer_heartbeat(shared, from, heartbeat).await),
             Request::Warm => json!(warming::demand(shared).await),
             Request::WarmingStatus => json!(warming::own_status(shared)),
             Request::PrepareProxies { to, policy } => json!(switchover::primary::prepare(shared, to, policy).await),

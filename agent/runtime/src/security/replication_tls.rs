@@ -241,6 +241,10 @@ impl CertIssuer {
             engine.replication_tls().set_peer(me, Some(own));
         }
         hosts.extend(client_trust::service_names(&config.cluster, &address));
+        if let Some(virtual_ip) = &config.virtual_ip {
+            hosts.extend(virtual_ip.hosts());
+            engine.replication_tls().require_host_names();
+        }
         // Ignore a load error here: the `TlsManager` retries and reports it.
         let database_ca = DatabaseCa::load(&config.directory).unwrap_or_default();
         let is_ssl = |name: &String| canonical_name(name).contains("ssl_");

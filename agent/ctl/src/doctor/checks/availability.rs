@@ -47,7 +47,9 @@ pub(super) fn check_quorum(facts: &Facts, view: &ClusterView) -> Verdicts {
     let connected: Vec<_> = voters.iter().copied().filter(|member| is_connected(facts, member)).collect();
     let (majority, count) = (voters.len() / 2 + 1, format!("{} of {} voters are connected", connected.len(), voters.len()));
     let at_risk = format!("{count}: the loss of one stops all writes");
-    Ok(vec![if voters.len() < 3 {
+    Ok(vec![if super::fencing::replaces_third_vote(facts) {
+        ok(format!("{count}: each can fence the other and continue alone"))
+    } else if voters.len() < 3 {
         warning(at_risk, "Add members or a witness until there are three: `regentctl member add-hint`.")
     } else if connected.len() <= majority {
         failed(at_risk, REMEDY_REPAIR)
@@ -150,13 +152,14 @@ pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
     Ok([verdict].into_iter().chain(warnings.map(|text| warning(text, remedy_for(text, REMEDY_SEE_DOCS)))).collect())
 }
 
-/// Whether another check already reports `warning`. Matches the text, as there is no reason code; a mismatch only shows the
+/// Whether another check already reports `warning`. Matches the text if it has no reason code; a mismatch only shows the
 /// warning twice.
 fn is_reported_elsewhere(facts: &Facts, member: &MemberView, warning: &str) -> bool {
     let engine = facts.cluster.as_ref().and_then(|view| view.engine);
     [&member.name, &member.id.to_string()]
         .iter()
         .any(|name| warning.starts_with(&format!("the certificate of {name}, or its CA")))
+        || [Reason::FencingNotReady, Reason::FenceDeviceFailed].iter().any(|reason| reason.is_in(warning))
         || engine.is_some_and(|engine| versions::check_version(engine, &member.version).message == warning)
 }
 

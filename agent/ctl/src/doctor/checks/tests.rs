@@ -54,6 +54,7 @@ fn facts_with_view(change: impl FnOnce(&mut ClusterView)) -> Facts {
         address_rules: Ok(serde_json::from_str(r#"{"rules": [], "forwarders": []}"#).unwrap()),
         backups: Ok(backups.clone()),
         router: Ok(RouterPorts::default()),
+        fencing: Ok(Default::default()),
     };
     Facts {
         now_ms: NOW_MS.cast_signed(),

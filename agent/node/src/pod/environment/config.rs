@@ -111,6 +111,8 @@ impl Environment {
             tls: TlsFiles::Authority { ca: secret("ca.crt"), ca_key: secret("ca.key") },
             token_file: Some(secret("token")),
             named_tokens_file: None,
+            fencing_file: None,
+            virtual_ip: None,
             proxy_token_file: Some(secret("proxy-token")),
             notifications: self.notifications.clone(),
             performance: self.performance_sampling,
