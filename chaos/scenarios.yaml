@@ -39,6 +39,8 @@ paths:
   /declared: [kube-platform/users]
   /parameters: [operations, kube-parameters]
   /partial_restore: [data/partial]
+  fencing: [two-machines]
+  /virtual_ip: [two-machines]
   /standby: [site, move-in]
   /upgrade: [upgrade-data]
   /warming: [warming]
@@ -152,6 +154,15 @@ rows:
     needs: [root, micromamba]
     seconds: 660
     run: WITH_S3=1 DATA_VOLUME=4g STOCK_POOL=$(chaos/apps/install.sh go)/go/client chaos/manual/fresh.sh $ENGINE test_operations.py -s
+  - name: two-machines/faults
+    needs: [root]
+    # With FENCING_ROUNDS=1, as in CI. The default of 10 rounds takes 25 minutes.
+    seconds: 210
+    run: STOCK_POOL=$(chaos/apps/install.sh go)/go/client chaos/manual/fresh.sh $ENGINE test_two_machines.py -s -k test_fault
+  - name: two-machines/operations
+    needs: [root]
+    seconds: 360
+    run: STOCK_POOL=$(chaos/apps/install.sh go)/go/client chaos/manual/fresh.sh $ENGINE test_two_machines.py -s -k 'not test_fault'
   - name: packages/install
     needs: [root]
     seconds: 270

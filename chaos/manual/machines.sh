@@ -35,7 +35,7 @@ isolate() {
   local program cgroups
   if [ -n "${REGENT_MACHINES:-}" ]; then
     ip link set lo up
-    ip link add wire type bridge
+    ip link add wire address 02:00:00:00:00:fe type bridge
     ip link set wire up
     ip address add "$(address 254)/24" dev wire
     mkdir -m 1777 "$work/store"
@@ -89,6 +89,7 @@ exec unshare --mount --pid --fork --kill-child --net --uts --ipc --cgroup sh -ec
   for device in null:3 zero:5 full:7 random:8 urandom:9; do mknod -m 666 dev/${device%:*} c 1 ${device#*:}; done
   ln -s /proc/self/fd dev/fd; mkdir dev/shm dev/pts; mount -t tmpfs tmpfs dev/shm
   mount -t devpts -o newinstance,ptmxmode=0666 devpts dev/pts; ln -s pts/ptmx dev/ptmx; mknod -m 666 dev/tty c 5 0
+  cat proc/sys/kernel/random/uuid >run/boot_id; mount --bind run/boot_id proc/sys/kernel/random/boot_id
   mkdir run/old; pivot_root . run/old; cd /; umount -l run/old
   exec env -i container=regent PATH=/usr/sbin:/usr/bin /usr/lib/systemd/systemd --unit=multi-user.target
 ' boot "$1"
@@ -101,8 +102,10 @@ BOOT
     sleep 0.1
   done
   echo "$pid" >"$home/pid"
-  ip link add "v$machine" type veth peer name eth0 netns "$pid"
+  # A fixed MAC address keeps the other machines' ARP entries valid across a reboot.
+  ip link add "v$machine" type veth peer name eth0 address "02:00:00:00:00:0$machine" netns "$pid"
   ip link set "v$machine" master wire up
+  [ ! -e "$home/isolated" ] || bridge link set dev "v$machine" isolated "$(cat "$home/isolated")"
   nsenter --target "$pid" --net sh -c "ip link set lo up; ip address add $(address "$machine")/24 dev eth0; ip link set eth0 up"
   wait_for 60 "systemd on m$machine" "$home/console" on "$machine" systemctl is-active --quiet sysinit.target
 }

@@ -15,7 +15,7 @@ case ${1:-} in
   postgres) suite=trixie packages=postgresql-17,postgresql-17-cron,rpm ;;
   *) say "unknown engine '${1:-}': use mysql, mariadb or postgres"; exit 2 ;;
 esac
-packages+=,systemd-sysv,dbus,procps,iproute2,curl,nftables,needrestart
+packages+=,systemd-sysv,dbus,procps,iproute2,curl,nftables,needrestart,keepalived,fence-agents-ipmilan,ipmitool
 
 # Package scripts look for running servers to stop, so they must not see this host's processes.
 mmdebstrap() { unshare --pid --fork --mount-proc mmdebstrap --dpkgopt=force-unsafe-io "${@/#--variant=extract/--variant=apt}"; }

@@ -1,0 +1,19 @@
+#!/bin/sh
+# The power switch of a test machine. ipmi_sim calls it for each chassis command.
+#
+#   bmc.sh NUMBER get power        bmc.sh NUMBER set power 0        bmc.sh NUMBER unplug
+set -eu
+machine=${group:?}/m$1
+
+unplug() {
+  # The link goes first, because a machine without power resets no connection.
+  ip link delete "v$1" 2>/dev/null || true
+  echo 1 >"$machine/cgroup.kill"
+}
+
+case "$2 ${3:-} ${4:-}" in
+  'get power ') sed -n 's/^populated /power:/p' "$machine/cgroup.events" ;;
+  'set power 0') echo "db$1" >>"${work:?}/power-offs"; unplug "$1" ;;
+  'unplug  ') unplug "$1" ;;
+  *) exit 1 ;;
+esac
