@@ -11,11 +11,12 @@ from statistics import median
 import pytest
 import rack
 import writers
-from commands import step, wait_for
+from commands import step, wait_for, wait_for_answer
 from dba import ENGINE, IS_POSTGRES, app_client, boot, ctl, power_off, primary_host, sql
 from hosts import succeeds
 from page import Page, execute, run
 from rack import HOSTS, other
+from test_setup import firewall
 from writers import VIRTUAL_IP
 
 PAGE = Page("start/power-fencing")
@@ -205,18 +206,26 @@ def test_certificates_cover_the_virtual_ip():
     run("db2", f"echo {VIRTUAL_IP} db.example >> /etc/hosts; {client.replace(VIRTUAL_IP, 'db.example')}", "1", poll=True)
 
 
-def test_doctor_finds_an_unreachable_fallback():
-    def findings():
-        report = json.loads(execute("db2", "regentctl --output json doctor 2>/dev/null").stdout)
-        return [
-            (each["status"], each["message"]) for each in report["findings"] if each["check"] in ("fencing", "quorum", "failover")
-        ]
+def findings(*checks):
+    report = json.loads(execute("db2", "regentctl --output json doctor 2>/dev/null").stdout)
+    return [f"{each['status']}: {each['message']}" for each in report["findings"] if each["check"] in checks]
 
+
+def test_doctor_finds_an_unreachable_fallback():
     with checked():
-        assert [status for status, _ in findings()] == ["ok"] * 4
+        assert [each[:3] for each in findings("fencing", "quorum", "failover")] == ["ok:"] * 4
         with rack.unreachable(["10.0.0.22"]):
-            assert any(status == "warning" and "10.0.0.22" in message for status, message in findings())
+            assert any(each.startswith("warning: fence_ipmilan at 10.0.0.22") for each in findings("fencing"))
         refused("db2", "regentctl fencing confirm m1 --yes", "accepts connections")
+
+
+def test_doctor_finds_two_holders_and_a_stopped_keepalived():
+    with checked(), firewall("db2", "ip protocol 112"):
+        wait_for_answer([f"failed: several members hold {VIRTUAL_IP}: m1, m2"], lambda: findings("virtual-ip"))
+    with checked():
+        run("db1", "systemctl stop regent-virtual-ip")
+        wait_for_answer([f"ok: m2 holds {VIRTUAL_IP}", "warning: keepalived does not check m1"], lambda: findings("virtual-ip"))
+        run("db1", "systemctl start regent-virtual-ip")
 
 
 def test_short_faults_fence_nobody():

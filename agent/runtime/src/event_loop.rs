@@ -38,6 +38,7 @@ use regent_engine::traits::DatabaseEngine;
 use regent_node::clock;
 use routing::Routing;
 use span::FailoverSpan;
+pub(crate) use status::is_recent;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 

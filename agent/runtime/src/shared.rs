@@ -80,6 +80,8 @@ pub(crate) struct Shared {
     /// No quorum was confirmed for a whole lease.
     pub(crate) quorum_lost: AtomicBool,
     pub(crate) may_hold_virtual_ip: AtomicBool,
+    /// Unix time of keepalived's last health check.
+    pub(crate) virtual_ip_checked_ms: AtomicU64,
     pub(crate) fencing: watch::Sender<crate::power_fencing::Published>,
     /// Unix time of the last request for the cluster status.
     pub(crate) status_requested_ms: AtomicU64,

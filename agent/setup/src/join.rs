@@ -80,6 +80,9 @@ async fn join(args: &Args, token: &Token) -> anyhow::Result<()> {
     let view = cluster::wait_until_ready(&config, args.options.timeout).await?;
     let view = cluster::wait_for_fencing(&config, view).await;
     crate::virtual_ip::require_working(&config).await?;
+    if let Some(virtual_ip) = config.virtual_ip.as_ref().filter(|_| pending.is_some()) {
+        crate::virtual_ip::warn_of_blocked_vrrp(virtual_ip).await;
+    }
     warn_of_client_rules(&config);
     if args.options.json {
         println!("{}", plan::outcome(&config, pending.is_some()));

@@ -18,6 +18,8 @@ use crate::{CONFIG, host, protocol};
 pub(crate) const UNIT: &str = "regent-virtual-ip";
 const KEEPALIVED: &str = "/usr/sbin/keepalived";
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// One health check, and the three missed advertisements after which keepalived takes the address.
+const CLAIM_TIME: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
@@ -63,6 +65,17 @@ pub(crate) async fn require_working(config: &Config) -> anyhow::Result<()> {
     let works = timeout(START_TIMEOUT, until_open).await.is_ok() && host::run("systemctl", &["is-active", UNIT]).is_ok();
     ensure!(works, Reason::NotReady.tag(format!("the virtual IP does not work on this host: read `journalctl -u {UNIT}`")));
     Ok(())
+}
+
+/// A new member takes the address only if it hears no other holder.
+pub(crate) async fn warn_of_blocked_vrrp(virtual_ip: &VirtualIp) {
+    tokio::time::sleep(CLAIM_TIME).await;
+    if virtual_ip.is_held() {
+        eprintln!(
+            "warning: this host has taken {}: allow VRRP (IP protocol 112) between the hosts, and run `regentctl doctor`.",
+            virtual_ip.address
+        );
+    }
 }
 
 /// Fails if a host accepts or refuses a connection at `address`.

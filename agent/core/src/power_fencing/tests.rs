@@ -84,9 +84,9 @@ fn replica_gives_a_head_start_only_to_a_primary_that_is_on() {
 
 #[test]
 fn only_a_reply_from_an_idle_peer_with_the_same_voters_arms() {
-    let reply = Host::booted().reply();
-    let newer = Heartbeat { voters: Voters::new(4, vec![[ME, PEER].into()]), ..reply.clone() };
-    for input in [Input::Request(reply.clone()), Input::Reply(newer), Input::Reply(Heartbeat { is_fencing: true, ..reply })] {
+    let reply = || Host::booted().reply();
+    let newer = Heartbeat { voters: Voters::new(4, vec![[ME, PEER].into()]), ..reply() };
+    for input in [Input::Request(reply()), Input::Reply(newer), Input::Reply(Heartbeat { is_fencing: true, ..reply() })] {
         let mut host = Host::booted();
         host.step(input);
         assert_eq!(host.fences_after(), None);

@@ -10,6 +10,7 @@ mod parameters;
 mod permissions;
 #[cfg(test)]
 mod tests;
+mod virtual_ip;
 
 use regent_core::Reason;
 use regent_core::message::ServerStatus;
@@ -25,7 +26,7 @@ enum Check {
     EachMember(fn(&Facts, &MemberView) -> Verdicts),
 }
 
-const CHECKS: [(&str, Check); 18] = [
+const CHECKS: [(&str, Check); 19] = [
     ("primary", Check::Cluster(availability::check_primary)),
     ("quorum", Check::Cluster(availability::check_quorum)),
     ("failover", Check::Cluster(availability::check_failover)),
@@ -33,6 +34,7 @@ const CHECKS: [(&str, Check); 18] = [
     ("timings", Check::Cluster(availability::check_stall_tolerance)),
     ("members", Check::EachMember(availability::check_member)),
     ("ports", Check::EachMember(hosts::check_ports)),
+    ("virtual-ip", Check::Cluster(virtual_ip::check_holder)),
     ("addresses", Check::Cluster(address_rules::check_bypasses)),
     ("clocks", Check::EachMember(hosts::check_clock)),
     ("clocks", Check::Cluster(hosts::check_local_clock)),

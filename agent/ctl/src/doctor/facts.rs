@@ -66,7 +66,14 @@ pub(super) struct Build {
 pub(super) struct RouterPorts {
     pub(super) read_write_port: Option<u16>,
     pub(super) read_only_port: Option<u16>,
-    pub(super) virtual_ip: Option<std::net::IpAddr>,
+    pub(super) virtual_ip: Option<VirtualIp>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct VirtualIp {
+    pub(super) address: std::net::IpAddr,
+    pub(super) is_held: bool,
+    pub(super) keepalived_runs: bool,
 }
 
 /// An agent's clock is `ahead_ms ± error_ms` ahead of this machine's.

@@ -87,7 +87,12 @@ fn ports(facts: &Facts, member: &MemberView) -> Vec<Port> {
     let mut ports = vec![("peer", member.peer_address.clone()), ("database", member.database_address.clone())];
     if let (Ok(router), Some((host, _))) = (facts.get(member, |agent| &agent.router), member.api_address.rsplit_once(':')) {
         ports.extend(router.read_write_port.map(|port| ("read-write", format!("{host}:{port}"))));
-        let shared = router.virtual_ip.zip(router.read_write_port).map(std::net::SocketAddr::from);
+        let shared = router
+            .virtual_ip
+            .as_ref()
+            .map(|virtual_ip| virtual_ip.address)
+            .zip(router.read_write_port)
+            .map(std::net::SocketAddr::from);
         ports.extend(shared.map(|address| ("virtual IP", address.to_string())));
         ports.extend(router.read_only_port.map(|port| ("read-only", format!("{host}:{port}"))));
     }

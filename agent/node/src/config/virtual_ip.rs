@@ -1,6 +1,6 @@
 //! The `virtual_ip` section.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::num::NonZeroU8;
 
 use rustls::pki_types::DnsName;
@@ -30,6 +30,14 @@ impl VirtualIp {
     /// The names by which clients may connect.
     pub fn hosts(&self) -> impl Iterator<Item = String> {
         self.name.clone().into_iter().chain([self.address.to_string()])
+    }
+
+    /// Whether this host has the address now. The kernel then chooses it as the source of a route to itself. Nothing is sent.
+    pub fn is_held(&self) -> bool {
+        let any: IpAddr = if self.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let source =
+            UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((self.address, 9)).and_then(|()| socket.local_addr()));
+        source.is_ok_and(|source| source.ip() == self.address)
     }
 
     pub(super) fn check(&self, config: &Config) -> Result<(), String> {

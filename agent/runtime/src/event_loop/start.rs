@@ -301,6 +301,7 @@ fn new_shared(
         startup_action: watch::Sender::default(),
         quorum_lost: AtomicBool::new(false),
         may_hold_virtual_ip: AtomicBool::new(false),
+        virtual_ip_checked_ms: AtomicU64::new(0),
         fencing: watch::Sender::default(),
         status_requested_ms: AtomicU64::new(0),
         last_loop_ms: AtomicU64::new(0),

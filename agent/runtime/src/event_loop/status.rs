@@ -282,7 +282,7 @@ impl Runtime {
 }
 
 /// Whether `at`, Unix time in ms, is within the last `WATCH_WINDOW_MS`.
-fn is_recent(at: &AtomicU64) -> bool {
+pub(crate) fn is_recent(at: &AtomicU64) -> bool {
     clock::wall_ms().saturating_sub(at.load(Ordering::Relaxed)) < WATCH_WINDOW_MS
 }
 

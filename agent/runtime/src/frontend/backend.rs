@@ -247,6 +247,7 @@ impl Backend for AgentBackend {
     }
 
     fn may_hold_virtual_ip(&self) -> bool {
+        self.shared.virtual_ip_checked_ms.store(clock::wall_ms(), Ordering::Relaxed);
         self.alive() && self.shared.may_hold_virtual_ip.load(Ordering::Relaxed)
     }
 

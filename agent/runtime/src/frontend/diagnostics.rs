@@ -56,11 +56,15 @@ impl AgentDiagnostics {
     }
 
     fn endpoints(&self) -> Value {
+        let virtual_ip = self.config.virtual_ip.as_ref().map(|virtual_ip| {
+            let keepalived_runs = crate::event_loop::is_recent(&self.shared.virtual_ip_checked_ms);
+            json!({ "address": virtual_ip.address, "is_held": virtual_ip.is_held(), "keepalived_runs": keepalived_runs })
+        });
         let application = self.config.database.as_ref().and_then(|database| database.application.as_ref());
         json!({
             "read_write_port": self.config.listen.read_write,
             "read_only_port": self.config.listen.read_only,
-            "virtual_ip": self.config.virtual_ip.as_ref().map(|virtual_ip| virtual_ip.address),
+            "virtual_ip": virtual_ip,
             "user": application.map(|application| &application.user),
             "database": application.map(|application| &application.database),
         })
