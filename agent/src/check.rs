@@ -20,6 +20,7 @@ pub(crate) fn run(path: &Path, service: Option<&str>) -> anyhow::Result<()> {
         Some(_) => return check_archiver(&config),
         None => check_agent(&config).and_then(|()| check_archiver(&config))?,
     }
+    config.virtual_ip.iter().try_for_each(regent_setup::virtual_ip::preflight)?;
     check_as_service_users(&config, path)?;
     let warnings = check_server(&config)?;
     println!("{}: good; member {} of {} ({})", path.display(), config.member.name, config.cluster, config.engine);

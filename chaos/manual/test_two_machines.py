@@ -285,6 +285,16 @@ def test_pause_turns_fencing_off():
         run("db2", "regentctl resume", poll=True)
 
 
+def test_invalid_fencing_file_leaves_the_vote_to_the_primary():
+    primary, file = primary_host(), "/etc/regent/fencing.yaml"
+    with checked():
+        refused(other(primary), f"sed -i s/options:/option:/ {file}; systemctl reload regent-agent", "failed")
+        run(other(primary), "systemctl kill --signal=KILL regent-agent")
+        wait_for_answer(["alone" if host == primary else "not_ready" for host in HOSTS], fencing_states)
+        writers.wait_for_commits()
+        run(other(primary), f"sed -i s/option:/options:/ {file}; systemctl reload regent-agent")
+
+
 def test_confirmation_works_after_an_agent_restart():
     with checked(), rack.unreachable(rack.devices("db1")):
         rack.unplug("db1")

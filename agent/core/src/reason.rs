@@ -61,7 +61,7 @@ reasons! {
     TakeoverUnsafe: "The other of two members is unreachable, and this one may lack acknowledged writes or cannot serve.",
         "Start the other host, or repair the network.";
     FencingNotReady: "This member would not continue if the other of two members were lost.",
-        "Wait until the replica is synchronous. Otherwise remove the cause that `regentctl fencing` shows.";
+        "Remove the cause that `regentctl fencing` shows. A returning replica only needs time to catch up.";
     FenceDeviceFailed: "A fence device does not answer, or reports a wrong power state.",
         "Check the device and its entry in the fencing file. After a change, run `systemctl reload regent-agent`.";
     NoPrimary: "No member runs a writable server.",

@@ -22,7 +22,8 @@ const DEVICES_MAX: usize = 4;
 /// Root never runs a fence agent itself.
 const NOBODY: u32 = 65_534;
 
-#[derive(Deserialize)]
+/// The default has no devices.
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FencingFile {
     #[serde(default = "default_delay_ms")]
@@ -59,7 +60,7 @@ impl FencingFile {
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let file: Self = serde_saphyr::from_str(text).map_err(|error| {
             anyhow!(
-                "line {} is invalid: the keys are `delay_ms` and `hosts`, and each host has a list of devices with `agent`, \
+                "line {} is invalid or repeats a key: the keys are `delay_ms` and `hosts`, and each host has a list of devices with `agent`, \
                  `options` and `timeout_ms`. Quote a password that contains punctuation",
                 error.location().map_or(1, |location| location.line())
             )
@@ -67,6 +68,7 @@ impl FencingFile {
         ensure!((500..=30_000).contains(&file.delay_ms), "delay_ms must be from 500 to 30000");
         ensure!(file.hosts.len() == 2, "`hosts` must list exactly two hosts");
         for (host, devices) in &file.hosts {
+            ensure!(!host.contains(':') || host.parse::<IpAddr>().is_ok(), "write {host} without a port or brackets");
             ensure!((1..=DEVICES_MAX).contains(&devices.len()), "{host} needs from 1 to {DEVICES_MAX} devices");
             devices.iter().try_for_each(FenceDevice::check).with_context(|| host.clone())?;
             let is_shared =
@@ -79,8 +81,11 @@ impl FencingFile {
         Ok(file)
     }
 
-    /// Checks that the fence agents are installed, and know their options. It contacts no device.
-    pub fn check_agents(&self) -> anyhow::Result<()> {
+    /// Checks that the file lists `host`, and that the fence agents are installed and know their options. It contacts no device.
+    pub fn check_on(&self, host: &str) -> anyhow::Result<()> {
+        let unlisted =
+            format!("the fencing file does not list {host}: write it under `hosts` on each member, and reload their agents");
+        ensure!(!self.devices(host).is_empty(), Reason::ConfigInvalid.tag(unlisted));
         let user = regent_sys::fs::is_root().then_some((NOBODY, NOBODY));
         self.hosts.values().flatten().try_for_each(|device| {
             let checked = FenceRun { device, user, is_cancelled: &|| false }.check_options();
@@ -111,8 +116,11 @@ impl FenceDevice {
     /// Identifies the device in messages.
     pub fn name(&self) -> String {
         let option =
-            |label: &str, keys: [&str; 2]| keys.iter().find_map(|key| Some(format!(" {label} {}", self.options.get(*key)?)));
-        let details: String = [option("at", ["ip", "ipaddr"]), option("plug", ["plug", "port"])].into_iter().flatten().collect();
+            |label: &str, keys: &[&str]| keys.iter().find_map(|key| Some(format!(" {label} {}", self.options.get(*key)?)));
+        let details: String = [option("at", &["ip", "ipaddr"]), option("port", &["ipport"]), option("plug", &["plug", "port"])]
+            .into_iter()
+            .flatten()
+            .collect();
         format!("{}{details}", self.agent.display())
     }
 

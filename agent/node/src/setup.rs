@@ -29,7 +29,9 @@ pub fn check_engine(config: &Config) -> anyhow::Result<()> {
 
 /// Checks the fence agents, named tokens and notifications. The agent starts without them, so only `regent check` does this.
 pub fn check_optional_files(config: &Config) -> anyhow::Result<()> {
-    config.fencing_file.iter().try_for_each(|path| crate::fencing::FencingFile::load(path)?.check_agents())?;
+    if let Some(path) = config.fencing_file.as_ref().filter(|_| !config.witness) {
+        crate::fencing::FencingFile::load(path)?.check_on(&crate::external::split_address(&config.own_info().peer_address)?.0)?;
+    }
     if let Some(file) = &config.named_tokens_file {
         let text = fs::read_to_string(file).map_err(|error| error.to_string());
         text.and_then(|text| regent_access::NamedToken::parse_all(&text))

@@ -97,7 +97,9 @@ fn not_ready_reason(view: &ClusterView, id: MemberId) -> Option<String> {
         return Some("it is cloning the data".to_owned());
     }
     let (is_ready, fallback) = match me.role {
-        _ if view.members.len() > 2 && !me.standing.is_empty() => (false, "it has no vote yet"),
+        _ if view.members.len() > 2 && !me.standing.is_empty() => {
+            (false, "it has no vote yet (if a member is permanently lost, run `regentctl member remove`)")
+        }
         Role::Witness => (true, ""),
         Role::Replica if view.sync.mode == SyncMode::Async => (true, ""),
         Role::Replica => (me.in_sync_set && view.sync.mode == SyncMode::Sync, "it is not in the sync set yet"),

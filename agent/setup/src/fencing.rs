@@ -15,9 +15,7 @@ pub(crate) const FILE: &str = "/etc/regent/fencing.yaml";
 /// management controller.
 pub(crate) fn check_devices(file: &FencingFile, address: IpAddr, peer_is_running: bool) -> anyhow::Result<()> {
     let address = address.to_string();
-    let unlisted = format!("the fencing file does not list this host: write {address} under `hosts`");
-    ensure!(!file.devices(&address).is_empty(), Reason::ConfigInvalid.tag(unlisted));
-    file.check_agents()?;
+    file.check_on(&address)?;
     let user = Some((host::run("id", &["-u", "regent"])?.parse()?, host::group_id("regent")?));
     let mut problems = Vec::new();
     for device in file.peer_devices(&address) {

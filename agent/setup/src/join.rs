@@ -103,8 +103,12 @@ fn require_unchanged(args: &Args, token: &Token, config: &Config, ca: &str) -> a
 /// Runs all checks on both hosts. Unless this is a dry run, it then obtains the member's ID and secrets.
 async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
     let client = Client::open(&args.service, token).await?;
-    let cluster: Description = client.call(Call::Describe).await?;
+    let mut cluster: Description = client.call(Call::Describe).await?;
     let candidate = Candidate { address: args.options.address.unwrap_or(client.local_ip), witness: args.witness };
+    let fencing = fencing_file(&client, candidate, &cluster).await?;
+    if fencing.is_none() {
+        cluster.config = config_text::without_keys(&cluster.config, &["fencing_file"]);
+    }
     let (machine, disable) = inspect(&args.options, candidate, &cluster)?;
     let draft = Plan { disable, ..Plan::new(&cluster.config, cluster.next_id, &machine, &cluster.members)? };
     for file in config_text::named_files(&draft.config, args.witness)? {
@@ -113,11 +117,7 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
     let _listeners = apply::preflight(&draft)?;
     protocol::require_reachable("this host", &cluster.endpoints).await?;
     client.call::<()>(Call::Probe(candidate)).await?;
-    let is_second = !args.witness && config_text::parse(&draft.config)?.members.len() == 2;
-    if is_second && let Some(text) = client.call::<Option<String>>(Call::FencingFile).await? {
-        crate::fencing::check_devices(&FencingFile::parse(&text)?, candidate.address, true)?;
-    }
-
+    fencing.iter().try_for_each(|file| crate::fencing::check_devices(file, candidate.address, true))?;
     if args.options.dry_run {
         return Ok(draft);
     }
@@ -127,13 +127,20 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
             let all_shareable = files.iter().all(|file| plan::is_shareable(&file.path));
             ensure!(all_shareable, "{} sent a file outside {ETC}: check whether that host is compromised", args.service);
             let mut plan = Plan { disable: draft.disable, ..Plan::new(&cluster.config, id, &machine, &members)? };
-            plan.files.extend(files);
+            plan.files.extend(files.into_iter().filter(|file| file.path != Path::new(crate::fencing::FILE) || fencing.is_some()));
             plan.overrides_cache = args.options.cache_mb.is_some();
             return Ok(plan);
         }
         sleep(Duration::from_millis(500)).await;
     }
     bail!(Reason::OperationPending.tag("another host is still joining: repeat this command in a minute"))
+}
+
+/// The cluster's fencing file, unless this host is a witness, or a third member that the file does not list.
+async fn fencing_file(client: &Client<'_>, candidate: Candidate, cluster: &Description) -> anyhow::Result<Option<FencingFile>> {
+    let text: Option<String> = if candidate.witness { None } else { client.call(Call::FencingFile).await? };
+    let file = text.as_deref().map(FencingFile::parse).transpose().context("cannot use the cluster's fencing file")?;
+    Ok(file.filter(|file| cluster.members.len() == 1 || !file.devices(&candidate.address.to_string()).is_empty()))
 }
 
 /// Inspects this host. Also returns its empty database instances, which must be disabled.

@@ -52,7 +52,7 @@ async fn probe(api: SocketAddr) -> anyhow::Result<()> {
 }
 
 /// Checks that keepalived could hold the address on this host.
-pub(crate) fn preflight(virtual_ip: &VirtualIp) -> anyhow::Result<()> {
+pub fn preflight(virtual_ip: &VirtualIp) -> anyhow::Result<()> {
     ensure!(Path::new(KEEPALIVED).exists(), "the virtual IP needs {KEEPALIVED}: install the package keepalived");
     interface(virtual_ip).map(drop)
 }
@@ -87,11 +87,18 @@ pub(crate) fn require_unused(address: SocketAddr) -> anyhow::Result<()> {
 }
 
 fn interface(virtual_ip: &VirtualIp) -> anyhow::Result<String> {
+    if let Some(name) = &virtual_ip.interface {
+        ensure!(
+            Path::new("/sys/class/net").join(name).exists(),
+            Reason::ConfigInvalid.tag(format!("this host has no interface {name}"))
+        );
+        return Ok(name.clone());
+    }
     let address = virtual_ip.address;
     let found = if_addrs::get_if_addrs()?.into_iter().find(|interface| is_in_subnet(address, &interface.addr));
     let message = || Reason::ConfigInvalid.tag(format!("the virtual IP {address} is no host address in a subnet of this host"));
     // An address may have a label such as `eth0:1`.
-    virtual_ip.interface.clone().or_else(|| Some(found?.name.split(':').next()?.to_owned())).with_context(message)
+    found.and_then(|found| Some(found.name.split(':').next()?.to_owned())).with_context(message)
 }
 
 fn is_in_subnet(address: IpAddr, own: &IfAddr) -> bool {

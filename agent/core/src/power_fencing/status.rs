@@ -64,7 +64,10 @@ impl Fencer {
     pub fn status(&self, own: &Observation) -> FencingStatus {
         let (me, peer) = (own.me, self.peer);
         let devices: Vec<DeviceStatus> = self.devices.iter().map(Device::status).collect();
-        let (state, message) = if own.voters.sole_voter() == Some(me) {
+        let (state, message) = if devices.is_empty() && (!self.suspects_peer() || own.voters.sole_voter() == Some(me)) {
+            let problem = format!("{me} cannot fence {peer}: its fencing file is invalid, or does not list that host's address");
+            (FencingState::NotReady, Reason::FencingNotReady.tag(problem))
+        } else if own.voters.sole_voter() == Some(me) {
             (FencingState::Alone, format!("{me} has the only vote, and continues without {peer}"))
         } else if self.suspects_peer() {
             self.outage_status(own)
@@ -78,7 +81,6 @@ impl Fencer {
 
     fn obstacle(&self, own: &Observation, devices: &[DeviceStatus]) -> Option<&'static str> {
         match own.rank {
-            _ if devices.is_empty() => Some("its fencing file has no device for that host"),
             _ if self.last_heartbeat.as_ref().is_some_and(|peer| !peer.has_devices) => Some("that member has no fence devices"),
             Err(obstacle) => Some(obstacle),
             _ if !self.may_take_over(own) => Some("it has no vote yet"),

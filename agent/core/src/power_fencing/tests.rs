@@ -177,3 +177,15 @@ fn leaving_primary_keeps_the_vote_unless_its_replica_can_serve() {
         assert!(!host.fencer.may_exit(&host.own));
     }
 }
+
+#[test]
+fn missing_devices_never_leave_the_replica_as_the_only_voter() {
+    let mut host = Host::armed();
+    host.own.primary = Some(PEER);
+    for (reply, goal) in
+        [(Heartbeat { has_devices: false, ..host.reply() }, Some(VoteGoal::Only(PEER))), (Heartbeat::default(), None)]
+    {
+        host.step(Input::Reply(reply));
+        assert_eq!(host.fencer.vote_goal(&host.own), goal);
+    }
+}

@@ -97,10 +97,10 @@ impl Fencer {
         let Some(primary) = own.primary else { return Some(VoteGoal::OnlyLeader) };
         let replica = if primary == own.me { self.peer } else { own.me };
         let is_leaving = |id| if id == own.me { own.is_leaving } else { peer.is_leaving };
-        if !peer.has_devices || self.devices.is_empty() {
-            // The peer may not run this code, so it could not complete a transfer of the only vote.
-            Some(VoteGoal::OnlyLeader)
-        } else if own.is_paused || is_leaving(replica) {
+        if !peer.voters.is_known() && primary == self.peer {
+            // The peer has no fencing file, so it would not complete a transfer of the only vote.
+            None
+        } else if !peer.has_devices || self.devices.is_empty() || own.is_paused || is_leaving(replica) {
             Some(VoteGoal::Only(primary))
         } else if is_leaving(primary) {
             Some(VoteGoal::Only(if own.has_candidate { replica } else { primary }))

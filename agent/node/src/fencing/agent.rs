@@ -45,7 +45,8 @@ impl FenceRun<'_> {
     /// Fails if the fence agent does not know an option. It would only ignore that option, and write its value to syslog.
     pub fn check_options(&self) -> Result<(), String> {
         let device = &FenceDevice { options: BTreeMap::new(), ..self.device.clone() };
-        let metadata = FenceRun { device, ..*self }.run("metadata", &[0])?.1.replace('-', "_");
+        let reply = FenceRun { device, ..*self }.run("metadata", &[0]);
+        let metadata = reply.map_err(|error| format!("the action `metadata` failed: {error}"))?.1.replace('-', "_");
         let unknown = self.device.options.keys().find(|name| !metadata.contains(&format!("name=\"{}\"", name.replace('-', "_"))));
         unknown.map_or(Ok(()), |name| Err(format!("the fence agent has no option `{name}`")))
     }

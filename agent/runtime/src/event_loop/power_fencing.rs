@@ -50,7 +50,10 @@ impl PowerFencing {
             IntGauge::new("regent_fencing_ready", "0 if this member would not continue without the other of two members.")?;
         registry.register(Box::new(ready.clone()))?;
         Ok(Some(Self {
-            file: FencingFile::load(path)?,
+            // A bad file must not keep the database down. Without devices, the primary gets the only vote.
+            file: FencingFile::load(path)
+                .inspect_err(|error| tracing::error!("Power fencing is off: {error:#}"))
+                .unwrap_or_default(),
             fencer: None,
             devices: Vec::new(),
             saved: tasks::load_arming(&config.directory),

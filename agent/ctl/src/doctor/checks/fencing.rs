@@ -19,6 +19,9 @@ pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
     let status = facts.get(member, |agent| &agent.fencing)?;
     let device_remedy = remedy_for(&Reason::FenceDeviceFailed.tag(""), REMEDY);
     let verdict = match status.state {
+        FencingState::Ready if let Some(name) = shared_device(facts, member, &status.devices) => {
+            warning(format!("both members use {name}, so one may switch itself off"), "Use the same fencing file on both.")
+        }
         FencingState::Ready if status.devices.iter().any(works) => ok(&status.message),
         FencingState::Ready => failed("no fence device answers", device_remedy),
         FencingState::Alone => warning(&status.message, REMEDY),
@@ -34,6 +37,11 @@ pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
 /// Whether each of two members would continue without the other.
 pub(super) fn replaces_third_vote(facts: &Facts) -> bool {
     states(facts).filter(|state| *state == FencingState::Ready).count() == 2
+}
+
+fn shared_device<'a>(facts: &Facts, member: &MemberView, devices: &'a [DeviceStatus]) -> Option<&'a str> {
+    let peer = facts.get(facts.members().find(|other| other.id != member.id)?, |agent| &agent.fencing).ok()?;
+    devices.iter().map(|device| device.name.as_str()).find(|name| peer.devices.iter().any(|other| other.name == *name))
 }
 
 fn states(facts: &Facts) -> impl Iterator<Item = FencingState> {
