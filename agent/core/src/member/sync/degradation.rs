@@ -200,6 +200,10 @@ impl Member {
         let joiners = self.join_candidates(now, epoch, members.len(), Progress::Received);
         members.extend(joiners);
         if self.sync.lacks_positions() {
+            // No report comes while the only other member is down, so waiting commits must not depend on one.
+            if members.is_empty() || self.are_acks_stalled(now) {
+                self.degrade_if_needed(now);
+            }
             return;
         }
         // A replica that is far behind would block every commit, so count only replicas that have received their backlog.
