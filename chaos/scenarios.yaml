@@ -161,7 +161,7 @@ rows:
     run: STOCK_POOL=$(chaos/apps/install.sh go)/go/client chaos/manual/fresh.sh $ENGINE test_two_machines.py -s -k test_fault
   - name: two-machines/operations
     needs: [root]
-    seconds: 360
+    seconds: 450
     run: STOCK_POOL=$(chaos/apps/install.sh go)/go/client chaos/manual/fresh.sh $ENGINE test_two_machines.py -s -k 'not test_fault'
   - name: packages/install
     needs: [root]

@@ -62,6 +62,23 @@ def unplug(host: str) -> None:
     wait_for(f"{host} to be off", lambda: not is_on(host), 60, pause=0.1)
 
 
+def attach_disk(host: str) -> Path:
+    """Moves Regent's files of a stopped host to a file system of their own, and returns its mount point."""
+    image, directory = WORK / "disk", WORK / f"hosts/{host}/root/var/lib/regent"
+    run("mkfs.ext4", "-q", "-d", directory, image, "4G")
+    run("mount", "-o", "loop", image, directory)
+    return directory
+
+
+@contextmanager
+def hung(disk: Path) -> Iterator[None]:
+    run("fsfreeze", "--freeze", disk)
+    try:
+        yield
+    finally:
+        run("fsfreeze", "--unfreeze", disk)
+
+
 @contextmanager
 def paused(host: str) -> Iterator[None]:
     freeze = CGROUP / f"m{host[-1]}/cgroup.freeze"

@@ -253,6 +253,26 @@ def test_fenced_host_does_not_fence_back():
         writers.wait_for_commits()
 
 
+def test_replica_behind_a_one_way_firewall_is_fenced():
+    replica = other(primary_host())
+    with checked(fenced=[replica]):
+        run(replica, "nft 'table inet test { chain input { type filter hook input priority 0; tcp dport 7001 drop; }; }'")
+        wait_for("the power-off", lambda: not rack.is_on(replica), 90)
+        writers.wait_for_commits()
+
+
+def test_replica_with_a_hung_disk_is_fenced():
+    """The takeover commits a `Degraded` entry whose outcome the primary never learned."""
+    replica, before = other(primary_host()), rack.power_offs()
+    with checked():
+        power_off(replica)
+        disk = rack.attach_disk(replica)
+    with checked(fenced=[replica]):
+        with rack.hung(disk):
+            wait_for("the power-off", lambda: rack.power_offs() != before, 90)
+        writers.wait_for_commits()
+
+
 def test_planned_reboots_need_no_fence_device():
     primary = primary_host()
     for host in (other(primary), primary):

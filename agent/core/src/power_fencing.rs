@@ -130,6 +130,7 @@ pub struct Fencer {
     last_step: Option<Clocks>,
     sent_at: Option<Duration>,
     heard_at: Duration,
+    replied_at: Duration,
     last_heartbeat: Option<Heartbeat>,
     last_id: u64,
     outputs: Vec<Output>,
@@ -153,8 +154,11 @@ impl Fencer {
         self.uptime += elapsed.min(HEARTBEAT_MARGIN);
         match input {
             Input::Tick => self.send_heartbeat(own),
+            // A primary cannot renew its lease with a peer that calls but cannot be called, as behind a one-way firewall.
+            Input::Request(_) if own.primary == Some(own.me) && self.uptime - self.replied_at > own.tolerance * 2 => {}
             Input::Request(heartbeat) => self.on_heartbeat(heartbeat),
             Input::Reply(heartbeat) => {
+                self.replied_at = self.uptime;
                 if !heartbeat.is_fencing && heartbeat.voters == own.voters && own.voters.is_known() {
                     self.armed_in.get_or_insert(own.voters.term);
                 }

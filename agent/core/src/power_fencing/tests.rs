@@ -189,3 +189,12 @@ fn missing_devices_never_leave_the_replica_as_the_only_voter() {
         assert_eq!(host.fencer.vote_goal(&host.own), goal);
     }
 }
+
+#[test]
+fn only_the_primary_fences_a_peer_that_calls_but_never_replies() {
+    for primary in [ME, PEER] {
+        let mut host = Host::armed();
+        host.own.primary = Some(primary);
+        assert_eq!(host.next_power_off(&Input::Request(host.reply())).is_some(), primary == ME);
+    }
+}
