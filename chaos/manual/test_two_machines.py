@@ -253,9 +253,19 @@ def test_fenced_host_does_not_fence_back():
         writers.wait_for_commits()
 
 
+def wait_until_replica_leads():
+    def leads():
+        view = ctl("list")
+        return view["leader"] not in (None, view["primary"]) and all(each["age_ms"] is not None for each in view["members"])
+
+    wait_for("the replica to be the Raft leader", leads)
+    writers.wait_for_commits()
+
+
 def test_replica_behind_a_one_way_firewall_is_fenced():
     replica = other(primary_host())
     with checked(fenced=[replica]):
+        wait_until_replica_leads()
         run(replica, "nft 'table inet test { chain input { type filter hook input priority 0; tcp dport 7001 drop; }; }'")
         wait_for("the power-off", lambda: not rack.is_on(replica), 90)
         writers.wait_for_commits()
@@ -268,6 +278,7 @@ def test_replica_with_a_hung_disk_is_fenced():
         power_off(replica)
         disk = rack.attach_disk(replica)
     with checked(fenced=[replica]):
+        wait_until_replica_leads()
         with rack.hung(disk):
             wait_for("the power-off", lambda: rack.power_offs() != before, 90)
         writers.wait_for_commits()
