@@ -16,7 +16,7 @@ use regent_supervisor::protocol::{Rpc, RpcReply};
 use tokio::time::Instant;
 
 use super::copy_slot::drop_slots;
-use super::session::{Call, SessionGuard, literal};
+use super::session::{Call, SessionGuard, is_recovery_conflict, literal};
 use super::wal::{self, Progress};
 use super::{Postgres, reload, settings, sync_rule, tls};
 use crate::config::replication_account;
@@ -39,6 +39,14 @@ const STOP_TIME_RESERVE: Duration = Duration::from_millis(500);
 /// Terminates the slot sync worker. A promotion would wait for it, for seconds if the primary's machine is gone.
 pub(super) const END_SLOT_SYNC: &str =
     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'slotsync worker'";
+
+/// Gives the startup process 10 ms to confirm a pause. This is one batch, so the server resumes replay even if the agent ends or
+/// times out meanwhile. No later call could do that, because it cannot tell the agent's pause from an operator's.
+const PAUSE_AND_RESUME: &str = "SELECT pg_wal_replay_pause(); \
+     SELECT EXISTS (SELECT FROM generate_series(1, 10) \
+         WHERE CASE pg_get_wal_replay_pause_state() WHEN 'paused' THEN true ELSE pg_sleep(0.001) IS NULL END)::text AS paused; \
+     SELECT pg_wal_replay_resume(); \
+     SELECT wait_event AS startup_wait FROM pg_stat_activity WHERE backend_type = 'startup'";
 
 /// Appended to the `application_name` of a replica that must not acknowledge commits.
 pub(super) const ASYNC_SUFFIX: &str = "_async";
@@ -180,26 +188,25 @@ impl Postgres {
         let call = session.call();
         self.reload(session).await?;
         self.control.target().wait_for_postmaster(&call).await?;
-        session.run("SELECT pg_wal_replay_pause()").await?;
         let mut blockers = ReplayBlockers { grace, blocked_since: None };
-        let paused = loop {
-            let state = "SELECT pg_get_wal_replay_pause_state() AS state, \
-                 (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup' LIMIT 1) AS startup_wait";
-            let checked = match session.row(state).await {
-                Ok(row) if row.text("state") == "paused" => break Ok(()),
-                Ok(row) => blockers.terminate_if_overdue(session, wal::is_replay_blocked(row.text("startup_wait"))).await,
-                Err(error) => Err(error),
-            };
-            if checked.is_err() {
-                break checked;
+        loop {
+            match session.rows(PAUSE_AND_RESUME).await {
+                Ok(rows) if rows.iter().any(|row| row.flag("paused")) => return Ok(()),
+                Ok(rows) => {
+                    let is_blocked = rows.iter().any(|row| wal::is_replay_blocked(row.text("startup_wait")));
+                    blockers.terminate_if_overdue(session, is_blocked).await?;
+                }
+                Err(error) if error.sqlstate().is_none() => return Err(error),
+                Err(error) => {
+                    // The server has skipped the rest of the batch. A lagging standby does that at a recovery conflict.
+                    session.run("SELECT pg_wal_replay_resume()").await?;
+                    if !is_recovery_conflict(&error) {
+                        return Err(error);
+                    }
+                }
             }
-            if let Err(error) = call.pause(POLL_INTERVAL, "the startup process to load the settings").await {
-                break Err(error);
-            }
-        };
-        // Replay must resume in every case. A promotion also resumes it.
-        session.run("SELECT pg_wal_replay_resume()").await?;
-        paused
+            call.pause(POLL_INTERVAL, "the startup process to load the settings").await?;
+        }
     }
 
     fn application_name(&self, acknowledges: bool) -> String {

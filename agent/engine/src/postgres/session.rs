@@ -53,13 +53,17 @@ impl Call {
     }
 }
 
+pub(crate) fn is_recovery_conflict(error: &EngineError) -> bool {
+    error.sqlstate() == Some("40001")
+}
+
 /// Retries `query` whenever a recovery conflict cancels it, as a lagging standby does at once. The query's deadline ends the loop.
 pub(crate) async fn retry_on_conflict<T, F: Future<Output = Result<T, EngineError>>>(
     query: impl Fn() -> F,
 ) -> Result<T, EngineError> {
     loop {
         match query().await {
-            Err(error) if error.sqlstate() == Some("40001") => {}
+            Err(error) if is_recovery_conflict(&error) => {}
             result => return result,
         }
     }

@@ -5,6 +5,7 @@ mod client_auth;
 mod cluster;
 mod consistency;
 mod customization;
+mod interrupted_follow;
 mod managed_settings;
 mod partial_restore;
 mod password_reset;
