@@ -37,6 +37,8 @@ pub(super) struct Status {
     pub(super) run_id: u64,
     /// The member serves, replicates or, as a witness, knows the Raft leader.
     pub(super) ready: bool,
+    /// The replica does not admit clients yet, or still closes their sessions as a former primary.
+    pub(super) rejects_clients: bool,
     pub(super) position: Option<Position>,
     /// The parameters that wait for a restart.
     pub(super) pending: BTreeSet<String>,
@@ -132,7 +134,7 @@ pub(super) async fn own(shared: &Shared, version: u64, with_parameters: bool) ->
     // The ID is read first, so that a new one never comes with the readiness of the previous run.
     let mut status = Status { run_id: operations.run_id.load(Relaxed), ..Status::default() };
     if with_parameters {
-        (status.ready, status.position) = readiness(shared).await.unwrap_or_default();
+        status = Status { run_id: status.run_id, ..readiness(shared).await.unwrap_or_default() };
         if let Ok(running) = parameters::read_running(shared).await {
             status.lowers_standby_limit = running.values().any(|parameter| parameter.lowers_standby_limit);
             status.parameters = Some(describe_parameters(operations, &running));
@@ -146,15 +148,20 @@ pub(super) async fn own(shared: &Shared, version: u64, with_parameters: bool) ->
     Status { pending, problem: operations.problem(), overridden: record.overrides.into_keys().collect(), ..status }
 }
 
-async fn readiness(shared: &Shared) -> Option<(bool, Option<Position>)> {
+async fn readiness(shared: &Shared) -> Option<Status> {
     let (sender, view) = oneshot::channel();
     shared.send(Event::GetMember(sender)).await;
     let view = view.await.ok().filter(|view| !view.leaving && view.age_ms.is_some())?;
-    let Some(engine) = &shared.operations.engine else { return Some((true, None)) };
+    let Some(engine) = &shared.operations.engine else { return Some(Status { ready: true, ..Status::default() }) };
     let server = engine.status(STATUS_TIMEOUT).await.ok()?;
     let streams = view.role == Role::Replica && server.receiver.is_some_and(|receiver| receiver.connected);
     let is_current = view.server == ServerStatus::Running && view.epoch == shared.state().epoch;
-    Some((is_current && (streams || shared.serving.load(Relaxed)), Some(server.position)))
+    Some(Status {
+        ready: is_current && (streams || shared.serving.load(Relaxed)),
+        rejects_clients: streams && (view.draining || !server.open),
+        position: Some(server.position),
+        ..Status::default()
+    })
 }
 
 /// In a pod, Kubernetes replaces the binaries and the configuration.

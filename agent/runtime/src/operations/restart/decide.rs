@@ -144,7 +144,7 @@ fn watch_member(state: &ClusterState, step: &MemberRestart, status: Option<&Stat
             return Decision::Record(ended(restart, Some(format!("{name} did not begin its restart: see `regentctl history`"))));
         }
         Some(status) if status.run_id != step.run_id && status.fell_back => status.problem.clone().unwrap_or_default(),
-        Some(status) if status.run_id != step.run_id && status.ready => {
+        Some(status) if status.run_id != step.run_id && status.ready && !status.rejects_clients => {
             let mut next = with_line(restart, format!("{name} is back"));
             (next.current, next.completed) = (None, restart.completed + u32::from(status.position.is_some()));
             return Decision::Record(next);

@@ -68,3 +68,8 @@ fn only_a_failure_of_the_first_member_restores_the_previous_values() {
     assert_eq!(steps(3, &pending, |_, status| status.ready = false), "m2 rollback failed");
     assert_eq!(steps(3, &pending, |id, status| status.fell_back = id.0 == 3), "m2 m3 failed");
 }
+
+#[test]
+fn member_that_rejects_clients_is_not_back() {
+    assert_eq!(steps(3, &Status::default(), |id, status| status.rejects_clients = id.0 == 1), "m2 m3 switchover m1 failed");
+}
