@@ -113,6 +113,16 @@ fn large_transaction_in_transit_does_not_degrade_the_primary_to_async() {
     );
 }
 
+/// The primary releases waiting commits only after a proposal of its own has succeeded.
+#[test]
+fn primary_repeats_a_degradation_with_an_unknown_outcome_although_no_replica_reports() {
+    let (mut b, mut state) = (promoted_primary(), state());
+    state.sync.mode = SyncMode::Degraded;
+    state.sync.version += 1;
+    b.step(Input::State(Arc::new(state)));
+    assert!((0..9).any(|_| degrades(&mut b, &[], Ok(()))));
+}
+
 /// With a long health probe timeout, a hung primary is not killed for a while. If it degraded to asynchronous replication in that
 /// time, it would be the only member that can be promoted.
 #[test]
