@@ -18,7 +18,9 @@ pub(crate) fn cluster(view: &ClusterView) -> String {
     for member in &view.members {
         table.add_row(member_row(member, view));
     }
-    let estimate = view.estimated_failover_ms().map(|ms| format!("estimated failover time: {:.1} s\n", ms as f64 / 1000.0));
+    // Without a Raft leader, no failover can begin.
+    let estimate =
+        view.leader.and(view.estimated_failover_ms()).map(|ms| format!("estimated failover time: {:.1} s\n", ms as f64 / 1000.0));
     format!("{}\n{table}\n{}{}{}", headline(view), estimate.unwrap_or_default(), warnings(view), ca_rotation_note(view))
 }
 
