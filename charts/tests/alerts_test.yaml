@@ -114,6 +114,21 @@ tests:
         expr: 'ALERTS{alertname="RegentPaused", alertstate="firing"}'
         exp_samples:
           - { labels: 'ALERTS{alertname="RegentPaused", alertstate="firing", cluster="c", namespace="shop", severity="warning"}', value: 1 }
+  - name: RegentFencingNotReady, unless the cluster is paused
+    interval: 15s
+    input_series:
+      - { series: 'regent_fencing_ready{cluster="c",member="m1"}', values: '1x30' }
+      - { series: 'regent_fencing_ready{cluster="c",member="m2"}', values: '0x30' }
+      - { series: 'regent_fencing_ready{cluster="paused",member="m2"}', values: '0x30' }
+      - { series: 'regent_paused{cluster="paused",member="m2"}', values: '1x30' }
+    promql_expr_test:
+      - eval_time: 4m
+        expr: 'ALERTS{alertname="RegentFencingNotReady", alertstate="firing"}'
+        exp_samples: []
+      - eval_time: 6m
+        expr: 'ALERTS{alertname="RegentFencingNotReady", alertstate="firing"}'
+        exp_samples:
+          - { labels: 'ALERTS{alertname="RegentFencingNotReady", alertstate="firing", cluster="c", member="m2", severity="warning"}', value: 1 }
   - name: RegentMixedVersions, when an upgrade stops half-way
     interval: 15s
     input_series:

@@ -76,6 +76,14 @@ groups:
           summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: automatic failover has been off for an hour"
           description: End it with `regentctl resume`.
           runbook: docs/operate/monitoring.md#alerts
+      - alert: RegentFencingNotReady
+        expr: regent_fencing_ready == 0 unless on (namespace, cluster) regent_paused == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.cluster }}: {{ $labels.member }} would not continue without the other member"
+          description: "`regentctl fencing` shows the reason and checks the fence devices."
+          runbook: docs/operate/monitoring.md#alerts
       - alert: RegentMixedVersions
         expr: count by (namespace, cluster) (count by (namespace, cluster, version, commit) (regent_build_info)) > 1
         for: 1h
