@@ -19,8 +19,8 @@ pub(crate) fn cluster(view: &ClusterView) -> String {
         table.add_row(member_row(member, view));
     }
     // Without a Raft leader, no failover can begin.
-    let estimate =
-        view.leader.and(view.estimated_failover_ms()).map(|ms| format!("estimated failover time: {:.1} s\n", ms as f64 / 1000.0));
+    let estimate = view.estimated_failover_ms().filter(|_| view.leader.is_some());
+    let estimate = estimate.map(|ms| format!("estimated failover time: {:.1} s\n", ms as f64 / 1000.0));
     format!("{}\n{table}\n{}{}{}", headline(view), estimate.unwrap_or_default(), warnings(view), ca_rotation_note(view))
 }
 
