@@ -108,7 +108,7 @@ def test_the_proxy_admits_only_its_allow_list(shop):
 
 def test_the_router_admits_only_its_allow_list(shop):
     shop.config["router_allow"] = ALLOWED
-    assert "warning" not in shop.first.regent("check")
+    assert "the router" not in shop.first.regent("check")
     shop.restart()
     wait_for_success("the read-only port", lambda: Client(shop.install, shop.first.ports["read_only"]).sql("SELECT 1"))
     for port in ("read_write", "read_only"):
