@@ -65,13 +65,20 @@ pub(crate) fn headline(view: &ClusterView) -> String {
     if let Some(to) = &view.switchover {
         line.push_str(&format!("  switchover {to}"));
     }
-    if !view.status.is_empty() {
-        line.push_str(&format!("\n{}", view.status));
+    let status = coordinator_status(view, &serving);
+    if !status.is_empty() {
+        line.push_str(&format!("\n{status}"));
     }
     if !serving.ok && serving.message != view.status {
         line.push_str(&format!("\n{}\nhint: {}", not_serving(&serving), serving.remedy));
     }
     line
+}
+
+/// The coordinator's status. It says that a primary serves even while commits block, so that part is then omitted.
+fn coordinator_status(view: &ClusterView, serving: &Serving) -> String {
+    let false_claim = view.primary.filter(|_| !serving.ok).map(|primary| format!("{} serves", name(view, primary)));
+    view.status.split("; ").filter(|part| Some(*part) != false_claim.as_deref()).collect::<Vec<_>>().join("; ")
 }
 
 /// Why a write would fail, with the reason code.
@@ -233,7 +240,8 @@ fn member_row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
         Cell::new(member.position.as_deref().unwrap_or_default()),
         number_cell(lag),
         number_cell(member.lease_ms.map(|ms| milliseconds(ms as f64)).unwrap_or_default()),
-        Cell::new(if member.in_sync_set { "yes" } else { "" }),
+        // A degraded cluster keeps its sync set, but no commit waits for it.
+        Cell::new(if member.in_sync_set && view.sync.mode != SyncMode::Degraded { "yes" } else { "" }),
         Cell::new(&reason).fg(if reason.is_empty() { Color::Reset } else { Color::Yellow }),
     ]
 }
@@ -276,4 +284,33 @@ fn new_table(header: &[&str]) -> Table {
         table.force_no_tty();
     }
     table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn degraded_cluster_shows_no_synchronous_replica() {
+        let replica = MemberView { in_sync_set: true, ..MemberView::default() };
+        let mut view = ClusterView { members: vec![replica], ..ClusterView::default() };
+        view.sync.mode = SyncMode::Sync;
+        assert!(cluster(&view).contains(" yes "));
+        view.sync.mode = SyncMode::Degraded;
+        assert!(!cluster(&view).contains(" yes "));
+    }
+
+    #[test]
+    fn unwritable_primary_is_not_said_to_serve() {
+        let view = ClusterView {
+            primary: Some(MemberId(1)),
+            phase: Some(Phase::Serving),
+            members: vec![MemberView { id: MemberId(1), name: "db1".to_owned(), ..MemberView::default() }],
+            status: "db1 serves; db2 is joining".to_owned(),
+            ..ClusterView::default()
+        };
+        let text = headline(&view);
+        assert!(text.contains("NOT SERVING") && !text.contains("db1 serves"), "{text}");
+        assert!(text.contains("\ndb2 is joining\n"), "{text}");
+    }
 }
