@@ -47,7 +47,9 @@ def start_with_one_backup(cluster: Cluster) -> Status:
     """Starts the archivers last. While replicas are still joining, each of them could take the first backup."""
     backup = cluster.config.pop("backup")
     cluster.start().config["backup"] = backup
-    for member in cluster.members:
+    # No backup is due until the primary archives. Otherwise, one replica would stand in for the other during its reload.
+    primary = cluster.primary()
+    for member in sorted(cluster.members, key=lambda member: member is primary):
         member.regent("reload")
         cluster.wait_healthy()
     return wait_green(cluster)
