@@ -22,7 +22,7 @@ MAIN := demo up down build dist image check test test-all scenarios scenario ben
 # Every integration test that needs no database server.
 QUICK_TESTS := $(filter-out engine live,$(sort $(basename $(notdir \
 	$(patsubst %/main.rs,%,$(wildcard $(foreach dir,* */*,$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))))
-SHELLCHECKED := benches/retention/run.sh benches/backup/run.sh $(wildcard packaging/*.sh) benches/sampler.sh charts/tests/cluster/console.sh charts/tests/cluster/platform.sh agent/console/build.sh agent/supervisor/src/check_server.sh .ci/cache .ci/changed .ci/run .ci/seed $(addprefix chaos/,compat/rustdoc-json.sh compat/semver.sh console/prepare.sh data/run.sh rootfs/installed.sh manual/bmc.sh manual/fresh.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh pods/third-party.sh proxy/run.sh transient/run.sh harness.sh scenario.sh test.sh test-all.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
+SHELLCHECKED := benches/retention/run.sh benches/backup/run.sh $(wildcard packaging/*.sh) benches/sampler.sh charts/tests/cluster/console.sh charts/tests/cluster/platform.sh agent/console/build.sh agent/supervisor/src/check_server.sh .ci/cache .ci/changed .ci/chart-seconds .ci/run .ci/seed $(addprefix chaos/,compat/rustdoc-json.sh compat/semver.sh console/prepare.sh data/run.sh rootfs/installed.sh manual/bmc.sh manual/fresh.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh pods/third-party.sh proxy/run.sh transient/run.sh harness.sh scenario.sh test.sh test-all.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -174,7 +174,7 @@ scenarios: ## list every scenario with its engines, cost and needs
 	@chaos/scenario.sh --list $(NAME) $(CHOSEN_ENGINES)
 
 plan: ## list the scenarios that CI runs for SEED, or for the last commit
-	@export SEED=$(or $(SEED),$$(.ci/seed)); echo "seed $$SEED"; chaos/scenario.sh --planned --changed <(.ci/changed) --list
+	@export SEED=$(or $(SEED),$$(.ci/seed)); echo "seed $$SEED"; chaos/scenario.sh --planned --reserve "$$(.ci/chart-seconds)" --changed <(.ci/changed) --list
 
 test: prepare rootfs ## run the unit tests, the simulation, and a real failover and restore on each engine
 	$(call step,unit and simulation tests,REGENT_LIVE=0 $(THREADS) chaos/test.sh --lib --bins $(QUICK_TESTS:%=--test %))

@@ -6,7 +6,7 @@
 #   seconds  expected duration on two cores, with debug binaries and cached servers; a run prints the actual one
 #   run      shell command, run in the checkout with $ENGINE and $SEED; its exit status is the verdict (chaos/verdict.sh)
 
-# CI must end within 60 minutes. The other 36 are for the build, lints, unit tests, the Kubernetes API tests and the charts.
+# CI must end within 60 minutes. The other 36 are for the build, lints, unit tests, engine tests and Kubernetes API tests.
 budget_seconds: 1440
 always: [faults]
 

@@ -53,6 +53,9 @@ pub struct Options {
     /// A file with one changed path per line. The plan prefers scenarios that test them.
     #[arg(long, value_name = "FILE", requires = "planned")]
     changed: Option<PathBuf>,
+    /// Leaves this much of the plan's time budget to other tests.
+    #[arg(long, value_name = "SECONDS", requires = "planned")]
+    reserve: Option<u32>,
     /// Prints the selection and runs nothing.
     #[arg(long)]
     list: bool,
@@ -72,7 +75,8 @@ pub struct Options {
 /// # Errors
 /// If the scenario file is invalid, or a name selects nothing.
 pub fn run(options: &Options) -> Result<Verdict> {
-    let table = Table::read(&options.table)?;
+    let mut table = Table::read(&options.table)?;
+    table.budget_seconds = table.budget_seconds.saturating_sub(options.reserve.unwrap_or(0));
     let progress = options.progress.as_deref().map(Progress::open).transpose()?;
     let mut cases = select(&table, options)?;
     for name in &options.without {

@@ -35,6 +35,16 @@ fn unknown_scenario_name_fails_without_running_anything() {
 }
 
 #[test]
+fn reserved_time_shortens_the_plan() {
+    let rows = ["one", "two"].map(|name| json!({ "name": name, "seconds": 1, "run": "echo $SEED >>$RUNS" }));
+    let file = tempfile::NamedTempFile::new().expect("create the table");
+    std::fs::write(&file, json!({ "budget_seconds": 2, "rows": rows }).to_string()).expect("write the table");
+    let table = format!("--table={}", file.path().display());
+    let runs = |seconds| run_chaos(&["scenario", "--planned", "--reserve", seconds, &table], &[]).seeds.len();
+    assert_eq!(["0", "1", "9"].map(runs), [2, 1, 0]);
+}
+
+#[test]
 fn excluding_an_unknown_scenario_name_is_an_error() {
     run_chaos(&["scenario", "--list", "--without=nodse"], &[]).assert_failed_after(0);
 }
