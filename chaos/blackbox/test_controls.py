@@ -8,36 +8,57 @@ from commands import CHAOS, Failed, Timeout, run, wait_for_answer
 from page import matches
 from workload import Writer, compare_rows, writing
 
+SQLITE_CLIENT = """
+import sqlite3, sys
+database = sqlite3.connect(sys.argv[1], isolation_level=None)
+database.execute("PRAGMA synchronous = OFF")
+for line in sys.stdin:
+    rows = [row for statement in line.split(";") for row in database.execute(statement)]
+    print(*(value for row in rows for value in row), flush=True)
+"""
 
-def acknowledges_everything():
-    return ["sed", "-uE", r"s/.*SELECT ([0-9]+);/\1/"]
+
+@pytest.fixture
+def client(tmp_path):
+    return lambda: [sys.executable, "-c", SQLITE_CLIENT, tmp_path / "database"]
 
 
-def rows_from(first):
-    return lambda _: " ".join(map(str, range(first, 10_000)))
+@pytest.fixture
+def sql(client):
+    run(*client(), stdin=Writer.TABLE)
+    return lambda text: run(*client(), stdin=text)
 
 
 def test_lost_and_duplicated_rows_are_found():
     assert compare_rows([1, 2, 3], [2, 3, 3, 4, 5, 5]) == ({1}, {3, 5})
 
 
-def test_the_writer_catches_a_lost_row():
-    with writing(acknowledges_everything, rows_from(1)) as writer:
+@pytest.mark.parametrize(
+    ("damage", "complaint"),
+    [
+        ("DELETE FROM written WHERE n = 1", r"1 of \d+ acknowledged rows are lost"),
+        ("UPDATE balances SET balance = balance + 1 WHERE id = -1", r"1 of \d+ rows have wrong values"),
+    ],
+)
+def test_the_writer_catches_a_lost_row_and_a_wrong_value(client, sql, damage, complaint):
+    with writing(client, sql) as writer:
         writer.report_gap("nothing happened")
-    with pytest.raises(AssertionError, match=r"1 of \d+ acknowledged rows are lost"):
-        writer.check(rows_from(2))
+    sql(damage)
+    with pytest.raises(AssertionError, match=complaint):
+        writer.check(sql)
 
 
-def test_the_writer_fails_if_it_has_nothing_to_compare():
+def test_the_writer_fails_if_it_has_nothing_to_compare(client, sql):
     with pytest.raises(AssertionError, match="no write was acknowledged"):
-        Writer(acknowledges_everything).check(rows_from(1))
-    with pytest.raises(Failed), writing(acknowledges_everything, lambda _: run("false")):
+        Writer(client).check(sql)
+    with pytest.raises(Failed), writing(client, lambda _: run("false")):
         pass
 
 
-@pytest.mark.parametrize(("first", "error"), [(1, Timeout), (2, AssertionError)])
-def test_a_timeout_does_not_hide_a_lost_row(first, error):
-    with pytest.raises(error), writing(acknowledges_everything, rows_from(first)):
+@pytest.mark.parametrize(("lost", "error"), [(0, Timeout), (1, AssertionError)])
+def test_a_timeout_does_not_hide_a_lost_row(client, sql, lost, error):
+    with pytest.raises(error), writing(client, sql):
+        sql(f"DELETE FROM written WHERE n = {lost}")
         raise Timeout
 
 

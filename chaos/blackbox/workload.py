@@ -1,19 +1,23 @@
-"""Background load through the engines' own clients, and the check that no acknowledged row is lost."""
+"""Background load through the engines' own clients, and the check of a database against what they were told."""
 
 import itertools
+import math
+import re
 import subprocess
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from commands import Failed, step, wait_for
+from record import Change, Record, Row, Rows, SchemaChange, Table, table_life
 
 Command = Sequence[str | Path]
+Sql = Callable[[str], str]
 
 
 class Discrepancies(NamedTuple):
@@ -89,18 +93,39 @@ class Session:
                 line = process.stdout.readline()
                 if not line.endswith(b"\n"):
                     break
-                self.answers.append((line.decode().strip(), time.monotonic()))
+                self._answered(line.decode().strip())
             process.kill()
+
+    def _answered(self, line: str) -> None:
+        self.answers.append((line, time.monotonic()))
 
 
 class Writer(Session):
-    """Inserts consecutive numbers into the table `written`, up to 50 rows a second."""
+    """Commits up to 50 transactions a second. Each inserts the next number into `written`, and changes rows of `balances`."""
 
-    TABLE = "CREATE TABLE written (n int PRIMARY KEY)"
+    BALANCES = "CREATE TABLE IF NOT EXISTS balances (record int, id bigint, digest bigint, balance int, PRIMARY KEY (record, id))"
+    TABLE = f"{BALANCES}; CREATE TABLE written (n int PRIMARY KEY)"
 
-    def __init__(self, client: Callable[[], Command], first: int = 1) -> None:
-        super().__init__(client, (f"INSERT INTO written (n) VALUES ({n}); SELECT {n};" for n in itertools.count(first)), 0.02)
+    def __init__(self, client: Callable[[], Command], first: int = 1, record: Record | None = None, pause: float = 0.02) -> None:
+        """Writers that share a record also share its hot rows. Start them one after another."""
+        super().__init__(client, self._transactions(first), pause)
+        self.record = record or Record()
+        self._pending: Change | None = None
         self._reported = 0
+
+    def _transactions(self, first: int) -> Iterator[str]:
+        while not self.record.has_hot_rows:
+            yield f"{self.record.create_hot_rows()} SELECT 0;"
+        for number in itertools.count(first):
+            self._pending = self.record.begin(first, number)
+            yield f"{self._pending.sql}; SELECT {number};"
+
+    def _answered(self, line: str) -> None:
+        if self._pending:
+            self._pending.acknowledged = time.time()
+            super()._answered(line)
+        else:
+            self.record.has_hot_rows = True
 
     def report_gap(self, done: str) -> None:
         """Waits for one more row, and prints the longest time without an acknowledgement since the last report."""
@@ -109,16 +134,96 @@ class Writer(Session):
         self._reported += len(times) - 1
         step(f"{done}: longest write gap {max(b - a for a, b in itertools.pairwise(times)):.2f} s")
 
-    def check(self, sql: Callable[[str], str]) -> None:
-        acknowledged = {int(row) for row, _ in self.answers}
+    def check(self, sql: Sql) -> None:
+        """Requires every row that was acknowledged so far, and the values that follow from the record."""
+        acknowledged, now = {int(row) for row, _ in self.answers}, time.time()
         assert acknowledged, "no write was acknowledged, so nothing can be checked"
-        lost = compare_rows(acknowledged, map(int, sql("SELECT n FROM written").split())).lost
+        numbers, rows = _read_rows(sql, self.record)
+        lost = compare_rows(acknowledged, numbers).lost
         assert not lost, f"{len(lost)} of {len(acknowledged)} acknowledged rows are lost"
-        step(f"{len(acknowledged)} rows acknowledged, none lost")
+        self.record.check(numbers, rows, {}, now)
+        step(f"{len(acknowledged)} rows acknowledged, none lost, and {len(rows)} rows have the recorded values")
+
+
+class SchemaChanger(Session):
+    """Creates, fills, alters and drops one table after another."""
+
+    def __init__(self, client: Callable[[], Command], record: Record) -> None:
+        super().__init__(client, self._changes(record), 0.2)
+        self._pending = Change(sql="")
+
+    def _changes(self, record: Record) -> Iterator[str]:
+        for number in itertools.count(1):
+            changes = record.tables[f"altered_{number}"] = []
+            for statement, result in table_life(f"altered_{number}", number):
+                self._pending = change = SchemaChange(sql=statement, result=result)
+                changes.append(change)
+                yield f"{statement}; SELECT 1;"
+                # After an unknown outcome, no statement is known to fit the table.
+                if change.acknowledged == math.inf:
+                    break
+
+    def _answered(self, line: str) -> None:
+        self._pending.acknowledged = time.time()
+        super()._answered(line)
+
+
+class Workload:
+    """Four writers on the same hot rows, and schema changes. It needs a database of its own, with `Writer.TABLE`."""
+
+    def __init__(self, client: Callable[[], Command], seed: int) -> None:
+        self.record = Record(seed)
+        self.writers = [Writer(client, number * 10**8 + 1, self.record, pause=0.04) for number in range(4)]
+        self.sessions = [*self.writers, SchemaChanger(client, self.record)]
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        with ExitStack() as sessions:
+            for session in self.sessions:
+                sessions.enter_context(session.running())
+            yield
+
+    def wait_for_commits(self, count: int) -> None:
+        """Waits for that many more transactions, and for an answer to each session."""
+        goal = count + sum(len(writer.answers) for writer in self.writers)
+        for session in self.sessions:
+            session.wait_for_progress()
+        wait_for(f"{count} commits", lambda: sum(len(writer.answers) for writer in self.writers) >= goal, pause=0.05)
+
+    def check(self, sql: Sql, database: str, earliest: float, latest: float = math.inf) -> set[int]:
+        """Compares all tables of an idle database with the record. Returns the numbers of the transactions that it has."""
+        numbers, rows = _read_rows(sql, self.record)
+        invented = numbers - {transaction.number for transaction in self.record.transactions}
+        assert not invented, f"no client wrote {sorted(invented)[:10]}"
+        self.record.check(numbers, rows, _read_other_tables(sql, database), earliest, latest)
+        return numbers
+
+
+def _integers(output: str) -> list[int]:
+    """The clients separate columns in different ways."""
+    return [int(value) for value in re.split(r"[\s|]+", output) if value]
+
+
+def _read_rows(sql: Sql, record: Record) -> tuple[set[int], Rows]:
+    """One statement reads both tables at one point in time, even while writers run."""
+    balances = f"SELECT 1, id, digest, balance FROM balances WHERE record = {record.id}"
+    values = _integers(sql(f"SELECT 0, n, 0, 0 FROM written UNION ALL {balances}"))
+    found = [values[start : start + 4] for start in range(0, len(values), 4)]
+    numbers = {key for is_balance, key, *_ in found if not is_balance}
+    return numbers, {key: Row(*row) for is_balance, key, *row in found if is_balance}
+
+
+def _read_other_tables(sql: Sql, database: str) -> dict[str, Table]:
+    listed = sql(f"""SELECT concat(table_name, ' ', column_name) FROM information_schema.columns
+        WHERE table_schema IN ('public', '{database}') AND table_name NOT IN ('written', 'balances') ORDER BY ordinal_position""")
+    columns: dict[str, list[str]] = {}
+    for table, column in map(str.split, listed.splitlines()):
+        columns.setdefault(table, []).append(column)
+    return {table: Table(tuple(names), tuple(_integers(sql(f"SELECT * FROM {table}")))) for table, names in columns.items()}
 
 
 @contextmanager
-def writing(client: Callable[[], Command], sql: Callable[[str], str]) -> Iterator[Writer]:
+def writing(client: Callable[[], Command], sql: Sql) -> Iterator[Writer]:
     """Runs a writer, and checks its rows however the block ends, so that a timeout cannot hide a loss."""
     writer = Writer(client)
     try:

@@ -8,7 +8,7 @@ from client import Client
 from cluster import PROGRAMS, Cluster
 from commands import Failed, run, wait_for_answer, wait_for_success
 from machine import PASSWORD, Install, directory
-from workload import writing
+from workload import Writer, writing
 
 pytestmark = [pytest.mark.engines("postgres"), pytest.mark.rerun_on_timeout]
 MAJOR = "current_setting('server_version_num')::int / 10000"
@@ -87,6 +87,7 @@ def test_running():
         cluster.database["server_settings"] = {"work_mem": "7MB"}
         app(cluster.start()).sql("""CREATE TABLE written (n int PRIMARY KEY, what text DEFAULT md5(random()::text));
             CREATE INDEX ON written (what)""")
+        app(cluster).sql(Writer.BALANCES)
         carried = roll_to_the_new_image(cluster)
         upgrade_under_writes(cluster)
         app(cluster).sql("INSERT INTO written VALUES (0)")
