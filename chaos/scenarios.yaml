@@ -3,7 +3,7 @@
 #   name     scenario or scenario/variant
 #   engines  default: all three
 #   needs    root, nodes, micromamba, ipv6; an unmet need is a skip, which fails
-#   seconds  expected duration on two cores, with debug binaries and cached servers; a run prints the actual one
+#   seconds  expected duration on two cores, with BUILD=dev and cached servers; a run prints the actual one
 #   run      shell command, run in the checkout with $ENGINE and $SEED; its exit status is the verdict (chaos/verdict.sh)
 
 # CI must end within 60 minutes. The other 36 are for the build, lints, unit tests, engine tests and Kubernetes API tests.
@@ -14,14 +14,14 @@ always: [faults]
 paths:
   agent/access/: [journal, privileges/replies]
   agent/api/: [monitoring, serving, privileges/replies]
-  agent/archive/: [archive, damaged-repository, backups, data/released, data/incremental]
+  agent/archive/: [restore/values, archive, damaged-repository, backups, data/released, data/incremental]
   agent/certs/: [key-rotation, setup/join]
   agent/connlimit/: [connection-flood]
   agent/consensus/: [members, peers, key-rotation, upgrade/previous]
   agent/console/: [console, performance]
   agent/core/: [transient, switchover, members, site, planned-work, upgrade/previous]
   agent/ctl/: [operations, doctor, manual/operate, shutdown]
-  agent/dataops/: [restore, backups, data/physical]
+  agent/dataops/: [restore/values, restore, backups, data/physical]
   agent/engine/: [bad-days, data/physical, errant, privileges/database, capture]
   agent/journal/: [journal]
   agent/kube/: [kube-faults]
@@ -251,10 +251,13 @@ rows:
     run: regent-chaos upgrade --engine $ENGINE --profile classic --from dd0d4de
   - name: upgrade/previous
     seconds: 420
+    run: regent-chaos upgrade --engine $ENGINE --profile classic --from 45f692c5
+  - name: upgrade/0207943d
+    seconds: 420
     run: regent-chaos upgrade --engine $ENGINE --profile classic --from 0207943d
   - name: upgrade/builds
     needs: [root, micromamba]
-    seconds: 360
+    seconds: 600
     run: chaos/data/run.sh $ENGINE test_builds.py && chaos/proxy/run.sh $ENGINE test_neighbours.py
   - name: upgrade/mysql-8.4
     engines: [mysql]
@@ -298,12 +301,16 @@ rows:
     needs: [root]
     seconds: 150
     run: regent-chaos restore --engine $ENGINE --by-transaction
+  - name: restore/values
+    needs: [root]
+    seconds: 300
+    run: chaos/data/run.sh $ENGINE test_values.py -s
   - name: restore-soak
     needs: [root]
     seconds: 180
     run: regent-chaos restore-soak --engine $ENGINE --rounds 2 --seed $SEED
 
-  # Generated schemas through every data path. The cost of data/released includes building that release.
+  # Generated schemas through every data path. The cost of data/released includes building the releases.
   - name: data/partial
     needs: [root, micromamba]
     seconds: 240
@@ -355,7 +362,7 @@ rows:
     run: chaos/data/run.sh $ENGINE test_hazards.py
   - name: data/released
     needs: [root, micromamba]
-    seconds: 480
+    seconds: 720
     run: chaos/data/run.sh $ENGINE test_released.py
   - name: damaged-repository/data
     needs: [root, micromamba]
@@ -603,7 +610,7 @@ rows:
     run: chaos/pods/run.sh test_users.py --engine $ENGINE
   - name: kube-platform/upgrade
     needs: [nodes, micromamba]
-    seconds: 300
+    seconds: 600
     run: chaos/pods/run.sh test_controller_upgrade.py --engine $ENGINE
   - name: kube-cpu-limit
     needs: [nodes, micromamba]

@@ -20,7 +20,9 @@ USER = 999
 
 _listed = [line.split() for line in (CHAOS / "rootfs/versions.txt").read_text().splitlines() if line.startswith(ENGINE)]
 VERSIONS = sorted((row[1] for row in _listed if row[2] != "old"), key=lambda version: [int(n) for n in version.split(".")])
-VERSION = {"oldest": VERSIONS[0], "newest": VERSIONS[-1]}[os.environ.get("SERVERS", ["oldest", "newest"][SEED % 2])]
+_named = dict(entry.split("=") for entry in os.environ.get("REGENT_VERSIONS", "").split())
+_drawn = {"oldest": VERSIONS[0], "newest": VERSIONS[-1]}[os.environ.get("SERVERS", ["oldest", "newest"][SEED % 2])]
+VERSION = _named.get(ENGINE, _drawn)
 
 WORK = Path(tempfile.mkdtemp(prefix="regent-data."))
 WORK.chmod(0o755)

@@ -1,5 +1,6 @@
 """Observes and disturbs a running cluster."""
 
+import itertools
 import json
 import os
 import signal
@@ -43,3 +44,21 @@ def kill_server(member: Member) -> None:
         with suppress(OSError):
             if f"--datadir={member.data}" in file.read_text().split("\0"):
                 os.kill(int(file.parent.name), signal.SIGKILL)
+
+
+def crash(member: Member) -> None:
+    """Kills the member's agent, archiver, supervisor and server at once."""
+    assert member.process
+    parents = {}
+    for file in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):
+            parents[int(file.parent.name)] = int(file.read_text().rpartition(")")[2].split()[1])
+    family = [member.process.pid]
+    for ancestor in family:
+        family += [pid for pid, parent in parents.items() if parent == ancestor]
+    # They are stopped first, so that none of them reacts to the end of another.
+    for number, pid in itertools.product((signal.SIGSTOP, signal.SIGKILL), family):
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+    member.process.wait(30)
+    member.process = None
