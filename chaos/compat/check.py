@@ -1,4 +1,5 @@
-"""Fails if the checkout lacks a library item, flag, setting, JSON field, metric, annotation or make target of the last release.
+"""Fails if the checkout breaks a library item, command, flag, setting, JSON field, route, metric, annotation or make target of
+any release, or has a new public item that no other crate uses.
 
 This reads source and schemas. The scenario `compat` checks the help, HTTP replies and metrics of running binaries.
 Stored formats and mixed clusters are tested with the released binaries, by the scenarios `upgrade` and `data/released`.
@@ -11,67 +12,82 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+import command_line
+import contract
 import library
+import records
 import schemas
-from library import PARSER, part, with_attributes
+import shapes
+import users
+from releases import RELEASES, ROOT, extract
 
-RELEASED = "0207943d"
-ROOT = Path(__file__).resolve().parents[2]
-NAMES = re.compile(r'"(regent_[a-z_]+|REGENT[A-Z_]+|regent\.dev/[a-z-]+|/[a-z-]+(?="\s+(?:=>|\|)))')
-
-
-def sources(checkout: Path) -> Iterator[str]:
-    for file in (*checkout.glob("agent/**/src/**/*.rs"), *checkout.glob("controller/src/**/*.rs")):
-        if "tests" not in str(file.relative_to(checkout)):
-            yield file.read_text().split("#[cfg(test)]\nmod tests {")[0]
+KNOWN = "chaos/compat/semver-known.txt"
+NAMES = re.compile(r'"(regent_[a-z0-9_]+|REGENT[A-Z0-9_]+|regent\.dev/[\w-]+|/[a-z][\w/-]*(?="\s+(?:=>|\|)))')
+ROUTES = re.compile(r'"(/(?!proc/)[a-z][\w/-]*)"')
 
 
-def records(checkout: Path) -> Iterator[tuple[str, set[str]]]:
-    """The outside names in each type that serde or clap derives from. They identify a type that has moved."""
-    for source in sources(checkout):
-        for node, derives in with_attributes(PARSER.parse(source.encode()).root_node):
-            body = node.child_by_field_name("body")
-            if body and re.search(r"\b(Serialize|Deserialize|Parser|Args|Subcommand|ValueEnum)\b", derives):
-                names = set(re.findall(r'rename_all = "[\w-]+"', derives))
-                for member, attributes in with_attributes(body):
-                    names |= outside_names(part(member, "name"), attributes)
-                    inner = member.child_by_field_name("body")
-                    for field, own in with_attributes(inner) if inner and inner.type == "field_declaration_list" else ():
-                        names |= {f"{part(member, 'name')}.{name}" for name in outside_names(part(field, "name"), own)}
-                yield part(node, "name"), names
+class Interfaces:
+    """Everything that is compared, read once from one checkout."""
+
+    def __init__(self, checkout: Path) -> None:
+        self.checkout = checkout
+        self.libraries = library.Libraries(checkout)
+        self.commands = command_line.read(self.libraries)
+        self.records = records.read(self.libraries)
+        self.names = {*source_names(self.libraries), *make_targets(checkout)}
 
 
-def outside_names(name: str, attributes: str) -> set[str]:
-    if not name or re.search(r"\b(flatten|skip)\b", attributes):
-        return set()
-    renamed = re.findall(r'\b(?:long|rename|name) = "([^"]+)"', attributes)
-    spellings = {*(renamed or [name]), *re.findall(r'alias = "([^"]+)"', attributes)}
-    # A variant that had its spelling from `rename_all` or from clap may now state it.
-    return spellings | {re.sub("[_-]", "", each.title()) for each in spellings if name[0].isupper() and each.islower()}
+def source_names(libraries: library.Libraries) -> Iterator[str]:
+    for file, crate in libraries.files.items():
+        source = re.sub(r"(?m)^\s*//.*", "", re.split(r"#\[cfg\(test\)\]\n(?:#.*\n)*mod \w+ \{", file.read_text())[0])
+        # A client that still asks for a metric or a route does not keep it alive.
+        yield from (name for name in NAMES.findall(source) if crate.name != "regent_ctl" or not name.startswith("regent_"))
+        yield from (f"the agent's route {route}" for route in ROUTES.findall(source) if crate.name == "regent_api")
 
 
-def names(checkout: Path) -> set[str]:
+def make_targets(checkout: Path) -> Iterator[str]:
     rules = subprocess.check_output(["make", "--print-data-base", "--dry-run", "help"], cwd=checkout, text=True, timeout=60)
-    targets = re.findall(r"(?m)^([a-z][\w-]*):", rules)
-    return {name for source in sources(checkout) for name in NAMES.findall(source)} | {f"make {target}" for target in targets}
+    for entry in rules.split("\n\n"):
+        # A name that is left only in `.PHONY` has neither prerequisites nor a recipe.
+        for target, prerequisites in re.findall(r"(?m)^([a-z][\w.-]*):(.*)", entry):
+            if prerequisites.strip() or "\n\t" in entry:
+                yield f"make {target}"
 
 
-def breaks(released: Path, current: Path) -> Iterator[str]:
-    yield from schemas.breaks(released, current)
-    yield from library.breaks(released, current)
-    yield from (f"{name} is gone" for name in sorted(names(released) - names(current)))
-    today = [fields for _, fields in records(current)]
-    for name, fields in records(released):
-        if missing := min((fields - other for other in today), key=len):
-            yield f"{name} has lost {', '.join(sorted(missing))}"
+def breaks(released: Interfaces, current: Interfaces) -> Iterator[str]:
+    yield from schemas.breaks(released.checkout, current.checkout)
+    yield from library.breaks(released.libraries, current.libraries)
+    yield from shapes.breaks(released.libraries, current.libraries)
+    yield from contract.breaks(released.commands, current.commands)
+    yield from records.breaks(released.records, current.records)
+    yield from (f"{name} is gone" for name in sorted(released.names - current.names))
+
+
+def new_exceptions(released: Path, current: Path) -> list[str]:
+    before, after = ((checkout / KNOWN).read_text().splitlines() for checkout in (released, current))
+    return [f"{KNOWN} must not grow: {line}" for line in after if line not in before]
+
+
+def faults(releases: dict[str, Interfaces], current: Interfaces) -> Iterator[str]:
+    """`releases` has the oldest first."""
+    previous = list(releases.values())[-1]
+    reported: set[str] = set()
+    for commit, released in reversed(releases.items()):
+        found = set(breaks(released, current)) - reported
+        # Undoing a break that was released would break the previous release. That one is compared without exceptions.
+        if found and released is not previous:
+            found -= set(breaks(released, previous))
+        yield from (f"{line} (breaks {commit})" for line in sorted(found))
+        reported |= found
+    yield from new_exceptions(previous.checkout, current.checkout)
+    yield from users.unused(current.checkout, previous.libraries, current.libraries)
 
 
 def main() -> None:
-    with tempfile.TemporaryDirectory() as released:
-        archive = subprocess.run(["git", "archive", RELEASED], cwd=ROOT, check=True, stdout=subprocess.PIPE, timeout=300)
-        subprocess.run(["tar", "--extract"], cwd=released, input=archive.stdout, check=True, timeout=300)
-        if found := list(breaks(Path(released), ROOT)):
-            sys.exit("\n".join([*found, f"Programs written against {RELEASED} would break. Keep the old names as aliases."]))
+    with tempfile.TemporaryDirectory() as directory:
+        releases = {commit: Interfaces(extract(commit, Path(directory, commit))) for commit in RELEASES}
+        if found := list(faults(releases, Interfaces(ROOT))):
+            sys.exit("\n".join([*found, 'See "Keep released interfaces" in CONTRIBUTING.md.']))
 
 
 if __name__ == "__main__":

@@ -1,18 +1,20 @@
 #!/usr/bin/env bash
-# Compares the libraries with the last release by cargo-semver-checks. Fails unless it finds exactly what semver-known.txt lists.
+# Compares the libraries with the releases by cargo-semver-checks.
+# It must find exactly what semver-known.txt lists for 0207943d, and nothing for any later release.
 # `make check` does not run this, because the tool takes about 30 CPU-minutes to compile.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export RUSTDOC=$PWD/chaos/compat/rustdoc-json.sh LC_ALL=C
 
 version=0.51.0
-released=$(sed -n 's/^RELEASED = "\(.*\)"/\1/p' chaos/compat/check.py)
+# check.py alone covers the releases before this one.
+oldest=0207943d
+mapfile -t releases < <(sed -n "/^$oldest/,\$p" chaos/compat/releases.txt)
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-work=$target/semver/$released
 
 # Prints one line per break of a crate, without source locations.
 breaks() {
-  local crate=$1 status=0
+  local work=$1 crate=$2 status=0
   # The tool counts a hidden item as removed, but the aliases in `compat` are hidden only to keep the documentation short.
   sed 's/#\[doc(hidden)\]/#[doc(inline)]/g' "$target/doc/$crate.json" >"$work/current.json"
   cargo semver-checks --color never --release-type minor --baseline-rustdoc "$work/doc/$crate.json" \
@@ -27,22 +29,26 @@ if [ "$(cargo semver-checks --version 2>/dev/null || true)" != "cargo-semver-che
   echo "semver: installing cargo-semver-checks $version (once)" >&2
   CARGO_PROFILE_DEV_DEBUG=0 chaos/retry.sh cargo install --quiet --locked --debug --force "cargo-semver-checks@$version"
 fi
-if [ ! -d "$work/doc" ]; then
-  mkdir -p "$work/source"
-  git archive "$released" | tar -x -C "$work/source"
-  (cd "$work/source" && cargo doc --quiet --workspace --lib --no-deps --locked --target-dir target)
-  mv "$work/source/target/doc" "$work/doc"
-  rm -rf "$work/source"
-fi
 rm -f "$target"/doc/regent_*.json
 cargo doc --quiet --workspace --lib --no-deps --locked
 
-for file in "$work"/doc/*.json; do
-  crate=$(basename "$file" .json)
-  [[ $crate =~ ^regent_(chaos|compat|fuzz|model|sim|testkit)$ ]] || breaks "$crate"
-done | sort -u >"$work/found.txt"
-if ! diff -U0 chaos/compat/semver-known.txt "$work/found.txt"; then
-  echo "semver: lines with + break programs written against $released. Remove lines with - from the list. Details: $work/*.log" >&2
-  exit 1
-fi
-echo "semver: no new break, $(wc -l <"$work/found.txt") known"
+for released in "${releases[@]}"; do
+  work=$target/semver/$released known=/dev/null
+  [ "$released" != "$oldest" ] || known=chaos/compat/semver-known.txt
+  if [ ! -d "$work/doc" ]; then
+    mkdir -p "$work/source"
+    git archive "$released" | tar -x -C "$work/source"
+    (cd "$work/source" && cargo doc --quiet --workspace --lib --no-deps --locked --target-dir target)
+    mv "$work/source/target/doc" "$work/doc"
+    rm -rf "$work/source"
+  fi
+  for file in "$work"/doc/*.json; do
+    crate=$(basename "$file" .json)
+    [[ $crate =~ ^regent_(chaos|compat|fuzz|model|sim|testkit)$ ]] || breaks "$work" "$crate"
+  done | sort -u >"$work/found.txt"
+  if ! diff -U0 "$known" "$work/found.txt"; then
+    echo "semver: lines with + break programs written against $released. Remove lines with - from the list. Details: $work/*.log" >&2
+    exit 1
+  fi
+  echo "semver: no new break of $released, $(wc -l <"$work/found.txt") known"
+done

@@ -1,4 +1,4 @@
-"""The commands, HTTP API and metrics keep the contract that was recorded from the last release (CONTRIBUTING.md)."""
+"""The commands, HTTP API and metrics keep the contracts that were recorded from the releases (CONTRIBUTING.md)."""
 
 import http.client
 import json
@@ -9,13 +9,14 @@ from pathlib import Path
 
 import contract
 import observe
+import releases
 from cluster import PROGRAMS, SECRET, Cluster
-from commands import CHAOS, wait_for_answer, wait_for_success
+from commands import wait_for_answer, wait_for_success
 
-RECORDING = CHAOS / "compat/released.json"
 HEALTH = """/ /primary /leader /master /read-write /replica /read-only /sync /synchronous /quorum /async /asynchronous
     /read-only-sync /standby-leader /health /liveness /livez /readiness /readyz /replica?lag=1min /replica?lag=x"""
-STATUS = "/patroni /cluster /history /config /metrics /backups /restore /site /whoami /endpoints /notifications /unknown"
+STATUS = """/patroni /cluster /history /config /metrics /backups /restore /site /whoami /endpoints /notifications /unknown
+    /configuration /restart /warming /proxies /unlogged-tables /fencing /virtual-ip /address-rules"""
 # Each of these is a dry run, is refused, or changes nothing.
 CHANGES = [
     ("POST /switchover?dry_run", '{"to": "REPLICA"}'),
@@ -30,10 +31,12 @@ CHANGES = [
     ("POST /verify", '{"member": "unknown"}'),
     ("DELETE /members/REPLICA?dry_run", ""),
     *((f"POST /{path}", "{") for path in ("passwords", "recover", "restore", "cut", "hand-over", "take-back")),
+    *((f"POST /{path}", "{") for path in ("configuration", "restart", "fencing", "kill", "objects", "sql", "stop", "start")),
 ]
 # Since 0.2.0, new clusters derive these from stall_tolerance_ms (CHANGELOG.md). Existing clusters keep their values.
 CHANGED_DEFAULTS = {"health_budget_ms=1500", "lease_ms=3000", "rpc_timeout_ms=300"}
 COMMANDS = ["list", "history", "config show", "backup list", "backup status", "switchover --dry-run", "switchover --to x", "x"]
+COMMANDS += ["config history", "fencing", "warming", "list --serving", "stop --dry-run", "member list"]
 
 
 def send(member, request, body="", token=""):
@@ -63,6 +66,16 @@ def observe_cluster(cluster):
     return found
 
 
+def recorded(commit):
+    found = contract.load(releases.recording(commit))
+    found["default settings"] -= CHANGED_DEFAULTS if commit == "0207943d" else set()
+    return found
+
+
+def breaks(current):
+    return [f"{commit}: {line}" for commit in releases.since("0207943d") for line in contract.breaks(recorded(commit), current)]
+
+
 def test_released_contract_holds():
     commands = observe.commands(PROGRAMS, ["regent"]) | observe.commands(PROGRAMS, ["regentctl"])
     with Cluster(members=3) as cluster:
@@ -73,9 +86,7 @@ def test_released_contract_holds():
         cluster.archived()
         if os.environ.get("RECORD"):
             # Only what every recorded run shows is a contract. The rest depends on the engine or on timing.
-            found = commands | observe_cluster(cluster)
-            contract.save(RECORDING, contract.common(contract.load(RECORDING), found) if RECORDING.exists() else found)
-        released = contract.load(RECORDING)
-        released["default settings"] -= CHANGED_DEFAULTS
+            found, file = commands | observe_cluster(cluster), releases.recording(releases.PREVIOUS)
+            contract.save(file, contract.common(contract.load(file), found) if file.exists() else found)
         # Backup status and its metrics reach the agents some seconds after the backup.
-        wait_for_answer("", lambda: "; ".join(contract.breaks(released, commands | observe_cluster(cluster))), seconds=60)
+        wait_for_answer("", lambda: "; ".join(breaks(commands | observe_cluster(cluster))), seconds=60)
