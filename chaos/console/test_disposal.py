@@ -5,13 +5,12 @@ chaos/archive-s3.sh chaos/data/run.sh postgres ../console/test_disposal.py
 
 import csv
 import json
-import os
 import uuid
-from pathlib import Path
 
 import pytest
+import releases
 from cluster import PROGRAMS, Cluster
-from commands import CHAOS, error_of, run, wait_for
+from commands import error_of, run, wait_for
 from machine import POSTGRES
 from repository import Repository
 
@@ -125,8 +124,7 @@ def test_the_archiver_deletes_old_backups_and_the_last_release_restores_the_rest
     assert disposal["log_objects"] == sum("/log/" in name for name in old)
     assert young <= repository.backups() and not old & repository.backups()
     wait_for("the backup list", lambda: disposal["bases"][0] not in shop.ctl("backup", "list"), 30)
-    released = os.environ.get("REGENT_RELEASED") or run(CHAOS / "programs.sh", "2485ba03", quiet=True).strip()
-    assert_restores(shop, restore, Path(released))
+    assert_restores(shop, restore, releases.binaries("2485ba03"))
 
 
 def test_the_last_backup_goes_and_is_reported_without_the_cluster(shop, repository):

@@ -1,14 +1,14 @@
 """An unfinished upgrade is visible."""
 
 import json
-import os
 import re
 import shutil
 import subprocess
 from pathlib import Path
 
+import releases
 from cluster import PROGRAMS, Cluster
-from commands import CHAOS, run, wait_for, wait_for_answer
+from commands import run, wait_for, wait_for_answer
 from machine import directory
 
 BUILD = run(PROGRAMS / "regent", "--version").removeprefix("regent ").strip()
@@ -42,9 +42,9 @@ def test_builds_are_shown_and_replaced_binaries_are_reported():
         wait_for_answer(replaced, lambda: versions(shop), 60)
 
 
-def test_a_new_agent_among_the_processes_of_the_previous_release():
+def test_a_new_agent_among_the_processes_of_a_release_that_reports_no_build():
     with Cluster(3, backups=False) as shop:
-        shop.programs = Path(os.environ.get("REGENT_PREVIOUS") or run(CHAOS / "programs.sh", "0207943d", quiet=True).strip())
+        shop.programs = releases.binaries("0207943d")
         shop.start()
         shop.programs = PROGRAMS
         wait_for("a verdict on the older agents' view", lambda: shop.ctl("list", "--serving"), 30)

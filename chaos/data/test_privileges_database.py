@@ -1,6 +1,5 @@
 """Regent's operations on a database full of tripwires, which an ordinary account owns."""
 
-import os
 import re
 import subprocess
 import threading
@@ -10,8 +9,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import releases
 from cluster import PROGRAMS, Cluster
-from commands import CHAOS, Failed, run, wait_for
+from commands import Failed, wait_for
 from machine import PASSWORD, POSTGRES, VERSIONS, Install
 from operating import wait_in_sync
 from standalone import Standalone
@@ -228,10 +228,10 @@ def test_major_upgrade():
         assert as_app(cluster.db).sql("INSERT INTO orders DEFAULT VALUES RETURNING computed") == "4"
 
 
-def test_a_cluster_of_the_previous_release_gets_the_account():
+def test_a_cluster_of_a_release_without_the_account_gets_it():
     with Cluster(3, backups=False) as cluster:
         cluster.config["verify_percent"] = 50
-        cluster.programs = Path(os.environ.get("REGENT_PREVIOUS") or run(CHAOS / "programs.sh", "0207943d", quiet=True).strip())
+        cluster.programs = releases.binaries("0207943d")
         cluster.start().programs = PROGRAMS
         primary = cluster.primary()
         for member in sorted(cluster.members, key=lambda member: member is primary):

@@ -1,13 +1,10 @@
 """Backups cross releases in both directions."""
 
-import os
-from pathlib import Path
-
 import generate
 import pytest
+import releases
 from backups import back_up, wait_green
 from cluster import PROGRAMS, Cluster
-from commands import CHAOS, run
 from judge import assert_same, contents, rows
 
 
@@ -19,12 +16,12 @@ def assert_restores(cluster, names, programs):
         assert_same(rows(expected), rows(contents(new.start().db, *names)))
 
 
-@pytest.mark.parametrize(("commit", "variable"), [("2485ba03", "REGENT_RELEASED"), ("0207943d", "REGENT_PREVIOUS")])
-def test_backups_of_a_release_restore_and_continue_and_that_release_restores_ours(commit, variable):
-    released = Path(os.environ.get(variable) or run(CHAOS / "programs.sh", commit, quiet=True).strip())
+@pytest.mark.parametrize("commit", releases.since("2485ba03"))
+def test_backups_of_a_release_restore_and_continue_and_that_release_restores_ours(commit):
+    released, has_increments = releases.binaries(commit), commit in releases.since("0207943d")
     with Cluster() as cluster:
         cluster.programs = released
-        cluster.config["backup"] |= {"full_every_days": 7} if commit == "0207943d" else {}
+        cluster.config["backup"] |= {"full_every_days": 7} if has_increments else {}
         cluster.start().wait_for_base()
         names = generate.databases(cluster.db)
         assert_restores(cluster, names, PROGRAMS)
@@ -33,7 +30,7 @@ def test_backups_of_a_release_restore_and_continue_and_that_release_restores_our
         cluster.restart()
         assert " 0 damaged" in cluster.first.regent("repository", "scrub") and wait_green(cluster)["gaps"] == 0
         assert_restores(cluster, names, PROGRAMS)
-        assert ("-incr" in back_up(cluster.first)) == (commit == "0207943d")
+        assert ("-incr" in back_up(cluster.first)) == has_increments
         cluster.db.sql("DELETE FROM orders", "gen")
         assert_restores(cluster, names, released)
 

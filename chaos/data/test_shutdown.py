@@ -11,9 +11,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+import releases
 from client import Client
 from cluster import PROGRAMS, Cluster
-from commands import CHAOS, error_of, run, wait_for
+from commands import error_of, run, wait_for
 from machine import POSTGRES, directory
 from workload import Writer, writing
 
@@ -226,7 +227,7 @@ def test_reload_refuses_a_bad_configuration(cluster):
 
 
 def test_an_older_agent_can_return_after_a_stop_and_prevents_the_next(cluster):
-    older = Path(os.environ.get("REGENT_PREVIOUS") or run(CHAOS / "programs.sh", "0207943d", quiet=True).strip())
+    older = releases.binaries("0207943d")
     cluster.ctl("config", "set", "stall_tolerance_ms=0")
     cluster.ctl("stop", "--yes")
     cluster.ctl("start")

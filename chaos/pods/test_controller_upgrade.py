@@ -1,20 +1,24 @@
-"""Upgrading the controller from the previous release restarts no database."""
+"""Upgrading the controller from a release restarts no database."""
 
 import json
 
+import pytest
+import releases
 from commands import CHAOS, run, step
 from database import Database
 from kubernetes import PROD, SYSTEM, install_regent, provision, uninstall_regent
 
-PREVIOUS = "0207943d"
+# Its agents cannot create an administrator.
+OLDEST = "0207943d"
 
 
-def test_controller_upgrade(tmp_path):
-    programs = run(CHAOS / "programs.sh", PREVIOUS, "--controller", quiet=True).strip()
-    provision("images.sh", "load", provision("image.sh", "--programs", programs, "--tag", "regent:previous").strip())
-    run("git", "-C", CHAOS.parent, "archive", "--output", tmp_path / "chart.tgz", f"{PREVIOUS}:charts", "regent")
+@pytest.mark.parametrize("commit", [OLDEST, releases.PREVIOUS])
+def test_controller_upgrade(commit, tmp_path):
+    programs = run(CHAOS / "programs.sh", commit, "--controller", quiet=True).strip()
+    provision("images.sh", "load", provision("image.sh", "--programs", programs, "--tag", f"regent:release-{commit}").strip())
+    run("git", "-C", CHAOS.parent, "archive", "--output", tmp_path / "chart.tgz", f"{commit}:charts", "regent")
     uninstall_regent()
-    values = json.dumps({"image": {"tag": "previous"}, "databases": {"enabled": True}})
+    values = json.dumps({"image": {"tag": f"release-{commit}"}, "databases": {"enabled": True}})
     run(
         "helm",
         "install",
@@ -28,7 +32,7 @@ def test_controller_upgrade(tmp_path):
         stdin=values,
     )
     PROD.create()
-    # That release replaced lists, so a user had to repeat Regent's volumes.
+    # The oldest release replaced lists, so a user had to repeat Regent's volumes.
     volumes = [{"name": name, "emptyDir": {}} for name in ("own", "shm", "tmp")]
     databases = [Database().create(), Database("custom").create(members=1, pod={"spec": {"volumes": volumes}})]
 
@@ -44,9 +48,11 @@ def test_controller_upgrade(tmp_path):
     assert state() == before
     step("the new controller keeps the pods, the primaries and the passwords")
 
+    if commit != OLDEST:
+        return
     databases[1].change(administrator=True)
     databases[1].wait_until_stalled("too old")
     PROD.kubectl("delete", "pod/custom-0")
     databases[1].wait_until_ready()
     databases[1].sql("CREATE DATABASE second", databases[1].login("admin"))
-    step("a Database of the previous release gets an administrator")
+    step("a Database of that release gets an administrator")

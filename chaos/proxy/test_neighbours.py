@@ -1,18 +1,16 @@
 """Proxies and agents of neighbouring releases move sessions together."""
 
-import os
-from pathlib import Path
-
 import pytest
+import releases
 from cluster import PROGRAMS, Cluster
-from commands import CHAOS, run
 from proxy import Proxy, switch_over, wait_for_sync_set
 from session import SERVER_PORT, SET_TENANT, TENANT, Session
 
 
 @pytest.mark.parametrize("older", ["proxy", "agents"])
-def test_sessions_move_with_the_previous_release(older):
-    previous = Path(os.environ.get("REGENT_PREVIOUS") or run(CHAOS / "programs.sh", "0207943d", quiet=True).strip())
+@pytest.mark.parametrize("commit", releases.since("0207943d"))
+def test_sessions_move_with_each_release_that_has_a_proxy(commit, older):
+    previous = releases.binaries(commit)
     with Cluster(3, backups=False) as cluster:
         cluster.programs = previous if older == "agents" else PROGRAMS
         cluster.start().programs = previous if older == "proxy" else PROGRAMS
