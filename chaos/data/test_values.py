@@ -1,6 +1,7 @@
 """Restores from one base backup have exactly the values of their targets, across every kind of change of primary."""
 
 import json
+import math
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -20,8 +21,8 @@ from workload import Workload, Writer
 # MySQL numbers the transactions of each binlog from 1. A restarted or recloned member is promoted with a short binlog, after a
 # primary with a long one. A replay that confuses their numbers reorders about this many transactions.
 COMMITS_PER_PRIMARY = 400
-# MariaDB's binlog has whole seconds, so a restore may end early by the archiver's sampling interval. It may never end late.
-EARLY_SECONDS = 1 if ENGINE == "mariadb" else 0
+# The archiver samples MariaDB's binlog every 10 ms, and later on a busy machine.
+SAMPLE_SECONDS = 0.25
 
 
 def crash_the_primary(cluster):
@@ -107,19 +108,26 @@ def options(scene, target):
     return f"--at={datetime.fromtimestamp(target, UTC).isoformat()}", f"--backup={scene.base}"
 
 
-def compare(scene, client, database, target):
-    restored = scene.workload.check(lambda text: client.sql(text, database), database, target - EARLY_SECONDS, target)
+def latest_end(target, output):
+    """MariaDB's binlog has whole seconds. A restore must be more exact than that, unless it warns."""
+    if ENGINE != "mariadb":
+        return target
+    return math.ceil(target) if "in whole seconds" in output else min(math.ceil(target), target + SAMPLE_SECONDS)
+
+
+def compare(scene, client, database, target, output):
+    restored = scene.workload.check(lambda text: client.sql(text, database), database, target, latest_end(target, output))
     assert restored <= scene.committed, f"a failover had discarded the transactions {restored - scene.committed}"
 
 
 def restore_through_a_file(scene, member, target):
     db, copy, file = scene.cluster.db, f"copy_{member.name}", member.home / "copy.sql"
     file.unlink(missing_ok=True)
-    run(*member.command("restore", *options(scene, target), "--only=app", f"--as={copy}", f"--into-file={file}"))
+    output = run(*member.command("restore", *options(scene, target), "--only=app", f"--as={copy}", f"--into-file={file}"))
     # PostgreSQL's file creates its database.
     db.sql(f"DROP DATABASE IF EXISTS {copy}" + f"; CREATE DATABASE {copy}" * (not POSTGRES))
     db.sql(file.read_text(), "app" if POSTGRES else copy)
-    compare(scene, db, copy, target)
+    compare(scene, db, copy, target, output)
 
 
 def test_every_member_has_the_recorded_values(scene):
@@ -136,8 +144,8 @@ def test_restores_into_files(scene):
                 restore_through_a_file(scene, member, target)
                 step(f"{name}: exact")
             except (AssertionError, Failed) as failure:
-                failures.append(f"{name}: {failure}")
-                step(failures[-1])
+                failures.append(name)
+                step(f"{name}: {failure}")
 
     with ThreadPoolExecutor() as pool:
         list(pool.map(restore_on, scene.cluster.members))
@@ -146,14 +154,15 @@ def test_restores_into_files(scene):
 
 def test_a_partial_restore(scene):
     target = scene.targets["30 to 120 commits after promotion 3"]
-    scene.cluster.restore(*options(scene, target), "--only=app")
-    compare(scene, scene.cluster.db, "app_restored", target)
+    output = scene.cluster.restore(*options(scene, target), "--only=app")
+    compare(scene, scene.cluster.db, "app_restored", target, output)
 
 
 def test_a_restore_in_place(scene):
     cluster, target = scene.cluster, scene.targets["120 to 300 commits after promotion 4"]
-    assert f"backup   {scene.base}" in cluster.ctl("restore", *options(scene, target), "--yes")
+    output = cluster.ctl("restore", *options(scene, target), "--yes")
+    assert f"backup   {scene.base}" in output
     wait_in_sync(cluster)
     for member in cluster.members:
         wait_for_success(f"a login on {member.name}", lambda member=member: member.admin().sql("SELECT 1"))
-        compare(scene, member.admin(), "app", target)
+        compare(scene, member.admin(), "app", target, output)
