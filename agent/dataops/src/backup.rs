@@ -104,7 +104,7 @@ async fn resolve_endpoints(settings: &StoreSettings, config: &Config) -> anyhow:
     let (donor, me) = if config.witness {
         remote::select_donor(&view, config.engine, me)?
     } else {
-        let bytes = free_space::copy_size(&database.data_dir, config.engine).ok();
+        let bytes = Some(free_space::copy_size(&database.data_dir, config.engine)?);
         (Donor { member: me, host: "127.0.0.1".to_owned(), port: database.port, bytes, keeps_log: true, stream: None }, me)
     };
     Ok(Endpoints { store, history_id: record.id, history, donor, member_id: me })

@@ -29,10 +29,11 @@ pub(crate) fn copy_size(data: &Path, engine: EngineKind) -> anyhow::Result<u64> 
         EngineKind::Mysql | EngineKind::Mariadb => name.starts_with("binlog.") || name.starts_with("relay."),
     };
     let mut log = 0;
-    for entry in fs::read_dir(data).with_context(|| format!("cannot read {}", data.display()))?.flatten() {
-        // Ignore metadata errors, because the server may delete old logs meanwhile.
-        let meta = entry.metadata().ok().filter(|_| entry.file_name().to_str().is_some_and(is_log));
-        log += match meta {
+    let entries = fs::read_dir(data).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
+    for entry in entries.with_context(|| format!("cannot read {}", data.display()))? {
+        // The server may delete old logs meanwhile.
+        let meta = fs::if_exists(entry.metadata()).with_context(|| format!("cannot inspect {}", entry.path().display()))?;
+        log += match meta.filter(|_| entry.file_name().to_str().is_some_and(is_log)) {
             Some(meta) if meta.is_dir() => used_bytes(&entry.path())?,
             Some(meta) => meta.blocks() * 512,
             None => 0,
@@ -45,8 +46,11 @@ impl SpaceBudget {
     /// The budget of the volume that will hold `copy`. The running member writes to `live_dirs`.
     pub(crate) fn of(copy: &Path, live_dirs: &[&Path]) -> anyhow::Result<Self> {
         let dir = nearest_directory(copy).to_owned();
-        let device = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
-        let is_shared = live_dirs.iter().any(|own| device(own) == device(&dir));
+        let device = |path: &Path| fs::metadata(nearest_directory(path)).map(|meta| meta.dev());
+        let mut is_shared = false;
+        for own in live_dirs {
+            is_shared |= device(own).with_context(|| format!("cannot inspect {}", own.display()))? == device(&dir)?;
+        }
         let (_, size) = volume_space(&dir)?;
         Ok(Self { reserve: if is_shared { (size / 20).clamp(RESERVE_RANGE[0], RESERVE_RANGE[1]) } else { 0 }, dir })
     }
@@ -85,10 +89,12 @@ impl SpaceBudget {
     async fn wait_until_low(&self) -> anyhow::Error {
         loop {
             sleep(POLL_INTERVAL).await;
+            let free = match volume_space(&self.dir) {
+                Ok((free, _)) => free,
+                Err(error) => return error,
+            };
             // Abort only below half the reserve. The check before the copy required all of it.
-            if let Ok((free, _)) = volume_space(&self.dir)
-                && free < self.reserve / 2
-            {
+            if free < self.reserve / 2 {
                 let (dir, free) = (self.dir.display(), free >> 20);
                 return anyhow!(
                     Reason::NotEnoughSpace

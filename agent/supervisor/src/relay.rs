@@ -14,6 +14,7 @@
 //! A log without its magic bytes is dropped from the index too, because the server was killed while creating it. No log file is
 //! deleted. A gap in the middle cannot come from a purge, so nothing is changed in that case.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
@@ -45,7 +46,12 @@ pub fn repair(data_dir: &Path) -> Result<usize, Error> {
     if known.is_empty() {
         known = list_logs(data_dir)?;
     }
-    let size = |name: &String| fs::metadata(data_dir.join(name)).ok().map(|file| file.len());
+    let mut sizes = BTreeMap::new();
+    for name in &known {
+        let path = data_dir.join(name);
+        sizes.insert(name, fs::if_exists(fs::metadata(&path)).map_err(Error::path("inspect", &path))?.map(|file| file.len()));
+    }
+    let size = |name: &String| sizes[name];
     let missing = known.iter().take_while(|name| size(name).is_none()).count();
     if known[missing..].iter().any(|name| size(name).is_none()) {
         return Ok(0);

@@ -28,6 +28,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 pub use fifo::{create_fifo, open_fifo};
 pub use open::{OpenOptions, copy, create, open, read, read_to_string, write};
@@ -41,6 +42,8 @@ pub use trust::{normalize, resolve_untrusted};
 pub struct DirEntry {
     inner: std::fs::DirEntry,
     path: PathBuf,
+    /// With musl, `std` inspects an entry by its path, which leads through this handle.
+    _directory: Arc<Pinned>,
 }
 
 impl DirEntry {
@@ -69,19 +72,30 @@ impl DirEntry {
 pub struct ReadDir {
     inner: std::fs::ReadDir,
     path: PathBuf,
+    directory: Arc<Pinned>,
 }
 
 impl Iterator for ReadDir {
     type Item = io::Result<DirEntry>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        Some(self.inner.next()?.map(|inner| DirEntry { path: self.path.join(inner.file_name()), inner }))
+        let _directory = Arc::clone(&self.directory);
+        Some(self.inner.next()?.map(|inner| DirEntry { path: self.path.join(inner.file_name()), inner, _directory }))
     }
 }
 
 /// See [`std::fs::read_dir`].
 pub fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
-    Ok(ReadDir { inner: std::fs::read_dir(pin(&path)?)?, path: path.as_ref().to_owned() })
+    let directory = Arc::new(pin(&path)?);
+    Ok(ReadDir { inner: std::fs::read_dir(&*directory)?, path: path.as_ref().to_owned(), directory })
+}
+
+/// Turns "not found" into `None`, for a file that a running server may delete. Every other error stays one.
+pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// See [`std::fs::canonicalize`].

@@ -124,13 +124,17 @@ impl Tail {
 
 /// Takes the size from any segment file, because all segments of a server have the same size.
 fn segment_size(wal: &Path) -> Result<u64, TailError> {
-    let files = fs::read_dir(wal).map_err(io_error("read", wal))?.filter_map(Result::ok);
-    let segment =
-        files.filter(|file| file.file_name().to_str().is_some_and(|name| name.len() == 24)).find_map(|file| file.metadata().ok());
-    segment
-        .map(|meta| meta.len())
-        .filter(|size| size.is_power_of_two())
-        .ok_or_else(|| TailError::Purged(format!("{}/…", wal.display())))
+    for file in fs::read_dir(wal).map_err(io_error("read", wal))? {
+        let file = file.map_err(io_error("read", wal))?;
+        // The server may recycle a segment meanwhile.
+        if file.file_name().len() == 24
+            && let Some(meta) = fs::if_exists(file.metadata()).map_err(io_error("inspect", &file.path()))?
+            && meta.len().is_power_of_two()
+        {
+            return Ok(meta.len());
+        }
+    }
+    Err(TailError::Purged(format!("{}/…", wal.display())))
 }
 
 fn to_ranges(mut ids: Vec<u32>) -> Vec<(u32, u32)> {

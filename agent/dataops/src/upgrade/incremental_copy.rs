@@ -25,21 +25,21 @@ const MTIME_SLACK: Duration = Duration::from_secs(10);
 pub(super) fn sync_dir(from: &Path, to: &Path, started: Option<SystemTime>) -> io::Result<u64> {
     let mut copied = 0;
     let mut names = BTreeSet::new();
-    let Some(dir_meta) = if_exists(fs::metadata(from))? else { return Ok(0) };
+    let Some(dir_meta) = fs::if_exists(fs::metadata(from))? else { return Ok(0) };
     if !to.is_dir() {
         fs::create_dir(to)?;
     }
-    for entry in if_exists(fs::read_dir(from))?.into_iter().flatten() {
+    for entry in fs::if_exists(fs::read_dir(from))?.into_iter().flatten() {
         let (path, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
         // Follow symlinks, so that the copy shares no files with the live data.
-        let Some(meta) = if_exists(fs::metadata(&path))? else { continue };
+        let Some(meta) = fs::if_exists(fs::metadata(&path))? else { continue };
         let copy = to.join(&name);
         if meta.is_dir() {
             copied += sync_dir(&path, &copy, started)?;
         } else if meta.is_file() && !is_copy_current(&meta, &copy)? {
             // Unlink instead of overwriting, because the existing file may be hard-linked from another directory.
-            if_exists(fs::remove_file(&copy))?;
-            let Some(bytes) = if_exists(fs::copy(&path, &copy))? else { continue };
+            fs::if_exists(fs::remove_file(&copy))?;
+            let Some(bytes) = fs::if_exists(fs::copy(&path, &copy))? else { continue };
             copied += bytes;
             copy_owner(&meta, &copy)?;
             let written = meta.modified()?;
@@ -62,7 +62,7 @@ pub(super) fn sync_dir(from: &Path, to: &Path, started: Option<SystemTime>) -> i
 }
 
 fn is_copy_current(meta: &Metadata, copy: &Path) -> io::Result<bool> {
-    let Some(copied) = if_exists(fs::metadata(copy))? else { return Ok(false) };
+    let Some(copied) = fs::if_exists(fs::metadata(copy))? else { return Ok(false) };
     Ok(meta.len() == copied.len() && meta.modified()? == copied.modified()?)
 }
 
@@ -75,13 +75,6 @@ fn copy_owner(meta: &Metadata, copy: &Path) -> io::Result<()> {
     match fs::chown(copy, Some(meta.uid()), Some(meta.gid())) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied && copied.uid() == meta.uid() => Ok(()),
         result => result,
-    }
-}
-
-fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
     }
 }
 

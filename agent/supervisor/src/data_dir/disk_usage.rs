@@ -1,6 +1,5 @@
 //! Data directory inspection, disk usage and the location of the disk probe.
 
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -36,13 +35,9 @@ pub fn used_bytes(dir: &Path) -> Result<u64, Error> {
     let mut bytes = 0;
     let mut dirs = vec![dir.to_path_buf()];
     while let Some(dir) = dirs.pop() {
-        let entries = match fs::read_dir(&dir) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) => return Err(Error::path("read", &dir)(error)),
-        };
-        for entry in entries.filter_map(Result::ok) {
-            let Ok(meta) = entry.metadata() else { continue };
+        for entry in fs::if_exists(fs::read_dir(&dir)).map_err(Error::path("read", &dir))?.into_iter().flatten() {
+            let Some(entry) = fs::if_exists(entry).map_err(Error::path("read", &dir))? else { continue };
+            let Some(meta) = fs::if_exists(entry.metadata()).map_err(Error::path("inspect", &entry.path()))? else { continue };
             bytes += meta.blocks() * 512;
             if meta.is_dir() {
                 dirs.push(entry.path());

@@ -125,3 +125,11 @@ fn concurrent_swap_of_a_directory_for_a_link_cannot_redirect_a_write() {
     });
     assert_eq!(read(host.path("root/secret")).unwrap(), b"root");
 }
+
+#[test]
+fn directory_entries_can_be_inspected_after_their_iterator_is_gone() {
+    let Some(host) = Host::new() else { return };
+    let entries: Vec<DirEntry> = read_dir(host.path("data")).unwrap().map(Result::unwrap).collect();
+    let sizes: Vec<_> = entries.iter().map(|entry| (entry.file_name(), entry.metadata().unwrap().len())).collect();
+    assert_eq!(sizes, [("secret".into(), "data".len() as u64)]);
+}
