@@ -10,6 +10,7 @@
 mod directories;
 mod events;
 mod gtid;
+mod rotate;
 mod scheduled;
 mod statements;
 #[cfg(test)]
@@ -23,7 +24,11 @@ use regent_logformat::binlog::{HEADER, Header, MAGIC};
 use events::{add_gtid_list, ends_txn, mariadb_gtid, previous_gtids, tagged_gtid, uint_at, untagged_gtid};
 pub(crate) use gtid::Gtid;
 use gtid::merge;
+pub(crate) use rotate::append_rotate;
+pub(crate) use scheduled::ScheduledEvents;
 pub(crate) use statements::prepare_replay;
+
+static CRC: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC);
 
 /// A longer query event cannot be the statement that ends a MariaDB transaction.
 const MAX_END_QUERY_LEN: usize = 1024;

@@ -13,6 +13,7 @@ use regent_core::position::{Lsn, Position, WalPosition};
 use regent_engine::temporary::Handover;
 use regent_sys::fs::{self, File, OpenOptions};
 
+use crate::binlog::{self, ScheduledEvents};
 pub use crate::compat::replay::*;
 use crate::error::Error;
 use crate::history::Log;
@@ -114,17 +115,21 @@ fn pad_segment(segment: &Path) -> io::Result<()> {
 }
 
 fn install_relay_logs(log: &Log, data: &Path) -> Result<Handover, Error> {
-    let (mut index, mut handover) = (String::new(), Handover::default());
+    let (mut index, mut events) = (String::new(), ScheduledEvents::default());
+    let name = |index: usize| format!("{RELAY_LOG}.{:06}", index + 1);
     for (number, file) in log.files.iter().enumerate() {
-        let name = format!("{RELAY_LOG}.{:06}", number + 1);
-        let target = data.join(&name);
+        let target = data.join(name(number));
         fs::rename(file, &target).map_err(Error::local("move the WAL or binlog to", &target))?;
-        crate::binlog::prepare_replay(&target, &mut handover.is_event_disabled).map_err(Error::local("edit", &target))?;
-        index.push_str(&format!("./{name}\n"));
+        binlog::prepare_replay(&target, &mut events).map_err(Error::local("edit", &target))?;
+        // MariaDB replays with one thread, and so needs no boundary.
+        if matches!(log.reaches, Position::Mysql(_)) && number + 1 < log.files.len() {
+            binlog::append_rotate(&target, &name(number + 1)).map_err(Error::local("edit", &target))?;
+        }
+        index.push_str(&format!("./{}\n", name(number)));
     }
     let path = data.join(format!("{RELAY_LOG}.index"));
     fs::write(&path, index).map_err(Error::local("write", &path))?;
-    Ok(handover)
+    Ok(Handover { is_event_disabled: events.is_disabled, ..Handover::default() })
 }
 
 #[cfg(test)]

@@ -7,15 +7,13 @@ use std::path::Path;
 use regent_sys::fs::OpenOptions;
 
 use super::events::uint_at;
-use super::scheduled::{self, DisabledEvents};
-use super::{HEADER, Header, MAGIC, directories, kind};
-
-static CRC: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC);
+use super::scheduled::ScheduledEvents;
+use super::{CRC, HEADER, Header, MAGIC, directories, kind};
 
 /// Blanks the `DATA DIRECTORY` and `INDEX DIRECTORY` options in a relay log, and records the status of its scheduled events.
-pub(crate) fn prepare_replay(path: &Path, events: &mut DisabledEvents) -> io::Result<()> {
+pub(crate) fn prepare_replay(path: &Path, events: &mut ScheduledEvents) -> io::Result<()> {
     visit(path, |database, sql| {
-        scheduled::track(&String::from_utf8_lossy(database).to_lowercase(), sql, events);
+        events.track(&String::from_utf8_lossy(database).to_lowercase(), sql);
         directories::blank_directory_options(sql)
     })
 }

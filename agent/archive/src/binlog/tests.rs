@@ -68,3 +68,16 @@ fn scan_stops_before_a_transaction_that_the_callback_rejects() {
     assert_eq!((stop, &log[consumed..consumed + 40]), (StopReason::Rejected, &gtid(8)[..40]));
     assert_eq!(scanner.position(), &acknowledged);
 }
+
+#[test]
+fn each_mysql_relay_log_ends_with_a_rotate_event_that_names_the_next() {
+    let dir = tempfile::tempdir().unwrap();
+    let files: Vec<_> = ["old-primary", "new-primary"].iter().map(|name| dir.path().join(name)).collect();
+    files.iter().for_each(|file| std::fs::write(file, sample_binlog()).unwrap());
+    crate::replay::install(&crate::Log { files, reaches: position("1-8"), is_coarse: false }, dir.path()).unwrap();
+    let added = |name| std::fs::read(dir.path().join(name)).unwrap().split_off(sample_binlog().len());
+    let rotate = added("relay.000001");
+    let header = Header::parse(rotate.first_chunk().expect("an event follows the last transaction"));
+    assert_eq!((header.kind, header.server, header.length), (kind::ROTATE, 7, rotate.len() as u64));
+    assert_eq!((&rotate[HEADER + 8..], added("relay.000002")), (&b"relay.000002"[..], Vec::new()));
+}
