@@ -20,8 +20,11 @@ const MAX_ITEMS_PER_PART: usize = 4096;
 const HOLE_SIZE: usize = 64 << 10;
 static ZEROS: [u8; HOLE_SIZE] = [0; HOLE_SIZE];
 /// Root may restore these files, so mask the modes: a repository must not make them set-user-ID or world-writable.
-pub(crate) const FILE_MODE_MASK: u32 = 0o775;
+const FILE_MODE_MASK: u32 = 0o775;
 const DIRECTORY_MODE_MASK: u32 = 0o2775;
+/// What the owner needs while a restore writes.
+const OWNER_FILE: u32 = 0o600;
+const OWNER_DIRECTORY: u32 = 0o700;
 
 /// A directory entry, or a byte range of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +42,17 @@ impl Item {
     pub(crate) fn path(&self) -> &Path {
         let (Self::Folder { path, .. } | Self::Link { path, .. } | Self::File { path, .. }) = self;
         path
+    }
+
+    /// The mode, if it would keep a restore that is not root from writing the item.
+    pub(crate) fn restricted_mode(&self) -> Option<u32> {
+        match self {
+            Self::Folder { mode, .. } => {
+                Some(mode & DIRECTORY_MODE_MASK).filter(|mode| mode & OWNER_DIRECTORY != OWNER_DIRECTORY)
+            }
+            Self::File { mode, .. } => Some(mode & FILE_MODE_MASK).filter(|mode| mode & OWNER_FILE != OWNER_FILE),
+            Self::Link { .. } => None,
+        }
     }
 
     /// Rejects paths and links that lead outside the target directory.
@@ -133,15 +147,27 @@ pub(crate) fn size(items: &[Item]) -> u64 {
     items.iter().map(|item| if let Item::File { bytes, .. } = item { *bytes } else { 0 }).sum()
 }
 
-/// Restores one part, and returns its number of file bytes. Parts can be restored in any order.
-pub(crate) fn write(root: &Path, name: &str, part: &[u8]) -> Result<u64, Error> {
+/// Restores one part, and returns its items. Parts can be restored in any order, so everything stays writable until
+/// [`set_modes`].
+pub(crate) fn write(root: &Path, name: &str, part: &[u8]) -> Result<Vec<Item>, Error> {
     let mut rest = part;
     let mut length = [0; 4];
     rest.read_exact(&mut length).map_err(|error| Error::damaged(name, error))?;
     let list = usize::try_from(u32::from_le_bytes(length)).ok().filter(|length| *length <= rest.len());
     let (list, rest) = rest.split_at(list.ok_or_else(|| Error::damaged(name, "it is truncated"))?);
     let items: Vec<Item> = serde_json::from_slice(list).map_err(|error| Error::damaged(name, error))?;
-    create(root, name, &items, rest).map(|()| size(&items))
+    create(root, name, &items, rest).map(|()| items)
+}
+
+/// Gives the items that their owner cannot write their own mode, once all contents are written.
+pub(crate) fn set_modes(root: &Path, items: &[Item]) -> Result<(), Error> {
+    let mut modes: Vec<(&Path, u32)> = items.iter().filter_map(|item| Some((item.path(), item.restricted_mode()?))).collect();
+    // A directory comes after its contents, which its mode may hide.
+    modes.sort_unstable_by(|a, b| b.cmp(a));
+    modes.into_iter().try_for_each(|(path, mode)| {
+        let path = root.join(path);
+        fs::set_permissions(&path, PermissionsExt::from_mode(mode)).map_err(Error::local("set the mode of", &path))
+    })
 }
 
 /// Creates the items of the object `name`. `rest` has the bytes of their files.
@@ -156,7 +182,9 @@ pub(crate) fn create(root: &Path, name: &str, items: &[Item], mut rest: &[u8]) -
             Item::Folder { mode, .. } => {
                 let created = fs::create_dir_all_with_mode(&full, 0o700);
                 created
-                    .and_then(|()| fs::set_permissions(&full, PermissionsExt::from_mode(mode & DIRECTORY_MODE_MASK)))
+                    .and_then(|()| {
+                        fs::set_permissions(&full, PermissionsExt::from_mode(mode & DIRECTORY_MODE_MASK | OWNER_DIRECTORY))
+                    })
                     .map_err(Error::local("create", &full))?;
             }
             Item::Link { to, .. } => fs::symlink(to, &full).map_err(Error::local("create", &full))?,
@@ -180,7 +208,7 @@ fn write_file(path: &Path, mode: u32, size: u64, offset: u64, bytes: &[u8]) -> i
         .mode(0o600)
         .custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
     let file = file.open(path)?;
-    file.set_permissions(PermissionsExt::from_mode(mode & FILE_MODE_MASK))?;
+    file.set_permissions(PermissionsExt::from_mode(mode & FILE_MODE_MASK | OWNER_FILE))?;
     file.set_len(size)?;
     write_sparse(&file, offset, bytes)
 }
@@ -239,5 +267,20 @@ mod tests {
         }
         std::os::unix::fs::symlink("/elsewhere", dir.path().join("16400")).expect("linked");
         assert!(plan(dir.path()).expect_err("refused").to_string().contains("16400 links outside"));
+    }
+
+    #[test]
+    fn read_only_file_of_several_parts_gets_its_mode_last() {
+        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::fs::File::create(from.path().join("large")).unwrap().set_len(PART_SIZE + 1).unwrap();
+        std::fs::set_permissions(from.path().join("large"), PermissionsExt::from_mode(0o440)).unwrap();
+        let mode = || to.path().join("large").metadata().unwrap().permissions().mode() & 0o777;
+        let mut written = Vec::new();
+        for part in plan(from.path()).unwrap() {
+            written.extend(write(to.path(), "part", &read(from.path(), &part).unwrap()).unwrap());
+            assert_eq!(mode(), 0o640, "the next part must be able to open it");
+        }
+        set_modes(to.path(), &written).unwrap();
+        assert_eq!(mode(), 0o440);
     }
 }

@@ -208,14 +208,17 @@ impl BackupHistory {
             self.read_part(base, number, move |name, part| gate.run(|| parts::write(&dest, name, part)))
         };
         let mut parts = stream::iter(0..manifest.parts).map(fetch).buffer_unordered(self.repo.limits().max_downloads());
-        while let Some(size) = parts.try_next().await? {
-            done += size;
+        let mut restricted = Vec::new();
+        while let Some(items) = parts.try_next().await? {
+            done += parts::size(&items);
+            restricted.extend(items.into_iter().filter(|item| item.restricted_mode().is_some()));
             progress(Progress { done, total: manifest.bytes });
         }
         if done != manifest.bytes {
             return Err(Error::damaged(&name::base(base), "the size of its parts differs from the manifest"));
         }
-        Ok(())
+        let (gate, dest) = (writers.gate(), dest.to_owned());
+        blocking(move || gate.run(|| parts::set_modes(&dest, &restricted))).await
     }
 
     /// How many parts of a backup and its ancestors are not in the repository.

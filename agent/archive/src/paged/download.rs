@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use regent_sys::fs::{self, OpenOptions, Permissions};
+use regent_sys::fs::OpenOptions;
 
 use super::format::{Index, Run, parse_runs};
 use crate::error::Error;
@@ -19,8 +19,9 @@ use crate::parts::{self, Item};
 /// The directory that is being restored. Its methods use blocking I/O.
 struct RestoreDir {
     root: PathBuf,
-    /// The size and mode of each file.
-    files: BTreeMap<PathBuf, (u64, u32)>,
+    file_sizes: BTreeMap<PathBuf, u64>,
+    /// The items that get their mode once all pages are written.
+    restricted: Vec<Item>,
 }
 
 impl BackupHistory {
@@ -53,7 +54,7 @@ impl BackupHistory {
         }
         progress(Progress { done: manifest.bytes, total: manifest.bytes });
         let gate = writers.gate();
-        blocking(move || gate.run(|| target.set_modes())).await
+        blocking(move || gate.run(|| parts::set_modes(&target.root, &target.restricted))).await
     }
 
     async fn apply_pages(
@@ -84,36 +85,25 @@ impl BackupHistory {
 }
 
 impl RestoreDir {
-    /// Creates the directories, links and zero-filled files that `index` lists. The files stay writable until
-    /// [`RestoreDir::set_modes`].
+    /// Creates the directories, links and zero-filled files that `index` lists.
     fn create(root: PathBuf, name: &str, index: Index) -> Result<Self, Error> {
-        let (mut items, mut files) = (index.items.into_values().collect::<Vec<_>>(), BTreeMap::new());
-        for item in &mut items {
-            if let Item::File { path, size, mode, .. } = item {
-                files.insert(path.clone(), (*size, std::mem::replace(mode, 0o600)));
-            }
-        }
+        let mut items: Vec<Item> = index.items.into_values().collect();
         parts::create(&root, name, &items, &[])?;
-        Ok(Self { root, files })
+        let size = |item: &Item| if let Item::File { path, size, .. } = item { Some((path.clone(), *size)) } else { None };
+        let file_sizes = items.iter().filter_map(size).collect();
+        items.retain(|item| item.restricted_mode().is_some());
+        Ok(Self { root, file_sizes, restricted: items })
     }
 
     /// Writes runs of adjacent pages. Returns the size of all runs, including those of files that a later backup no longer has.
     fn write(&self, index: &Index, runs: &[Run<'_>], is_full: bool) -> Result<u64, Error> {
         for runs in runs.chunk_by(|a, b| a.file == b.file) {
-            if let Some((path, (size, _))) = index.path_of(runs[0].file).and_then(|path| self.files.get_key_value(path)) {
+            if let Some((path, size)) = index.path_of(runs[0].file).and_then(|path| self.file_sizes.get_key_value(path)) {
                 let path = self.root.join(path);
                 write_runs(&path, *size, runs, is_full).map_err(Error::local("write", &path))?;
             }
         }
         Ok(runs.iter().map(|run| run.bytes.len() as u64).sum())
-    }
-
-    fn set_modes(&self) -> Result<(), Error> {
-        self.files.iter().try_for_each(|(path, (_, mode))| {
-            let path = self.root.join(path);
-            fs::set_permissions(&path, Permissions::from_mode(mode & parts::FILE_MODE_MASK))
-                .map_err(Error::local("set the mode of", &path))
-        })
     }
 }
 
