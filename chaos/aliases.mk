@@ -32,43 +32,43 @@ red: prepare ## check that the security scenarios fail with the agents of FROM, 
 
 console-demo: console build-demo ## drive Chromium through a failover and a restore on ENGINE, and check the audit log and the report (root)
 	@chaos/prepare.sh chaos/console/packages.txt
-	@REGENT_BIN=target/$(BUILD)/regent chaos/data/run.sh $(ENGINE) ../console/test_{browser,journal}.py -s $(ARGS)
+	@REGENT_BIN='$(REGENT)' chaos/data/run.sh $(ENGINE) ../console/test_{browser,journal}.py -s $(ARGS)
 
 power: ROUNDS = 1
-power: build ## cut power to members that acknowledge from memory, ROUNDS=1 per fault (root; ENGINE=mysql|mariadb)
+power: build-programs ## cut power to members that acknowledge from memory, ROUNDS=1 per fault (root; ENGINE=mysql|mariadb)
 	@$(CHAOS) suite --power --engine $(ENGINE) --profile $(PROFILE) --repeat $(ROUNDS) $(if $(REPORT),--report $(REPORT)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-upgrade: build ## run a rolling upgrade of ENGINE under load, from the commit FROM or the server version SERVERS
+upgrade: build-programs ## run a rolling upgrade of ENGINE under load, from the commit FROM or the server version SERVERS
 	@$(CHAOS) upgrade $(if $(SERVERS),--from-server $(SERVERS),--from $(FROM)) --engine $(ENGINE) --profile classic $(ARGS)
 
-units: build ## test agent/systemd on three systemd hosts, installed as in docs/start/linux.md (root)
-	@chaos/manual/run.sh --programs target/release test_units.py $(ARGS)
+units: build-programs ## test agent/systemd on three systemd hosts, installed as in docs/start/linux.md (root)
+	@chaos/manual/run.sh test_units.py $(ARGS)
 
-restore-demo: build ## drop a table on ENGINE under load, and recover to the point in time before the drop
+restore-demo: build-programs ## drop a table on ENGINE under load, and recover to the point in time before the drop
 	@$(CHAOS) restore --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
 restore-soak: ROUNDS = 50
-restore-soak: build ## inject ROUNDS=50 repository, server and archiver faults on ENGINE, each followed by PITR to a random time
+restore-soak: build-programs ## inject ROUNDS=50 repository, server and archiver faults on ENGINE, each followed by PITR to a random time
 	@$(CHAOS) restore-soak --engine $(ENGINE) --profile $(PROFILE) --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-move-in-demo: build ## migrate a standalone ENGINE server online under load, cut over, and verify every row
+move-in-demo: build-programs ## migrate a standalone ENGINE server online under load, cut over, and verify every row
 	@$(CHAOS) move-in --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
-second-site-demo: build ## run an ENGINE standby cluster through failovers, a site switchover and a site loss, and verify every row
+second-site-demo: build-programs ## run an ENGINE standby cluster through failovers, a site switchover and a site loss, and verify every row
 	@$(CHAOS) second-site --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
-adopt-demo: build ## adopt a standalone ENGINE server, compare all data, and kill the primary (ARGS='--rows 8000000' for 1 GB)
+adopt-demo: build-programs ## adopt a standalone ENGINE server, compare all data, and kill the primary (ARGS='--rows 8000000' for 1 GB)
 	@$(CHAOS) adopt --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
 cdc-demo: ROUNDS = 10
-cdc-demo: build ## compare the CDC stream of ENGINE with the acknowledged writes across ROUNDS=10 failovers
+cdc-demo: build-programs ## compare the CDC stream of ENGINE with the acknowledged writes across ROUNDS=10 failovers
 	@$(CHAOS) capture --engine $(ENGINE) --profile $(PROFILE) --rounds $(ROUNDS) $(ARGS)
 
-upgrade-data: build ## rehearse, run and roll back `regent upgrade` from PostgreSQL 17 to 18 (root; ARGS=--running: while it serves)
-	@REGENT_BIN=target/release/regent chaos/data/run.sh postgres test_upgrade.py -s -k $(if $(filter --running,$(ARGS)),running,stopped)
+upgrade-data: build-programs ## rehearse, run and roll back `regent upgrade` from PostgreSQL 17 to 18 (root; ARGS=--running: while it serves)
+	@REGENT_BIN='$(REGENT)' chaos/data/run.sh postgres test_upgrade.py -s -k $(if $(filter --running,$(ARGS)),running,stopped)
 
 install-demo: $(if $(PROGRAMS),,build-demo) ## install the .deb on three fresh ENGINE machines, kill the primary, upgrade and remove it (root)
-	@chaos/manual/fresh.sh --programs '$(or $(PROGRAMS),target/$(BUILD))' $(ENGINE) test_packages.py -s $(ARGS)
+	@chaos/manual/fresh.sh --programs '$(or $(PROGRAMS),$(dir $(REGENT)))' $(ENGINE) test_packages.py -s $(ARGS)
 
 proxy-drivers: $(PROXY_BUILD) ## run the test suite of psycopg or PyMySQL directly and through `regent proxy`, and compare (root)
 	@$(PROXY_SUITE) test_drivers.py $(ARGS)

@@ -1,12 +1,17 @@
 # Common setup of test.sh and scenario.sh. Source this file from the root of the checkout.
 # shellcheck shell=bash
 
-# Builds regent, regentctl and regent-chaos without optimization, and prints the path of regent-chaos.
-# A test target brings the binaries of its package. `cargo build` would select other features and recompile the dependencies.
+# Builds regent-chaos and the named binaries of the product, and prints the path of regent-chaos. With REGENT_BIN it builds no
+# product. The whole workspace is selected, because a part of it would have other features and recompile the dependencies.
 build_harness() {
-  cargo test --quiet --workspace --locked --no-run --test cli --test regentctl --test checks >&2 || return
-  realpath "${CARGO_TARGET_DIR:-target}/debug/regent-chaos"
+  local programs=(regent-chaos)
+  [ -n "${REGENT_BIN:-}" ] || programs+=(regent regentctl "$@")
+  chaos/cargo.sh build --quiet --workspace "${programs[@]/#/--bin=}" >&2 || return
+  echo "$(chaos/cargo.sh --built)/regent-chaos"
 }
+
+# The scripts below this one may run in other directories.
+[ -z "${REGENT_BIN:-}" ] || REGENT_BIN=$(realpath "$REGENT_BIN")
 
 # The outermost script lists the reruns and allowed skips of everything under it when it exits.
 if [ -z "${REGENT_SUMMARY:-}" ]; then

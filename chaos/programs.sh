@@ -22,8 +22,8 @@ dir=$cache/$commit
 mkdir -p "$cache"
 exec 9>"$cache/lock"
 flock 9
-binaries=(regent regentctl) tests=(--test regentctl)
-[ "${2:-}" != --controller ] || { binaries+=(regent-controller); tests+=(--test api); }
+binaries=(regent regentctl)
+[ "${2:-}" != --controller ] || binaries+=(regent-controller)
 if [ -x "$dir/${binaries[-1]}" ]; then
   echo "$dir"
   exit
@@ -34,27 +34,32 @@ began=$SECONDS
 work=$dir.part
 trap 'rm -rf "$work"' EXIT
 rm -rf "$work" "$dir"
-mkdir -p "$work/source" "$work/target/debug"
+mkdir -p "$work/source/.cargo" "$work/programs"
 git archive "$commit" | tar -x -C "$work/source"
-# Cargo reuses the checkout's libraries only if the profiles match.
+# Cargo reuses the checkout's libraries only if the profiles and the linker match.
 sed -i '/^\[profile\./,$d' "$work/source/Cargo.toml"
 sed -n '/^\[profile\./,$p' Cargo.toml >>"$work/source/Cargo.toml"
-built=${CARGO_TARGET_DIR:-$PWD/target}/debug
-if [ -d "$built/deps" ] && [ -d "$built/.fingerprint" ]; then
+cp .cargo/config.toml "$work/source/.cargo"
+export BUILD=dev
+# The static binaries of this release can neither back up nor restore as root, which the tests are.
+[[ $commit != 45f692c5* ]] || export CARGO_BUILD_TARGET=$HOSTTYPE-unknown-linux-gnu
+targets=$(realpath -m "${CARGO_TARGET_DIR:-target}") cargo=$PWD/chaos/cargo.sh
+debug=$(realpath -m --relative-to "$targets" "$("$cargo" --built)")
+# The first directory has what is compiled for the host: build scripts and macros.
+for part in debug "$debug"; do
+  built=$targets/$part copy=$work/target/$part
+  [ -d "$built/deps" ] && [ -d "$built/.fingerprint" ] || continue
   # Links where cargo replaces files, copies where it writes into them; what the checkout built of its own is of no use.
-  mkdir "$work/target/debug/deps"
-  find "$built/deps" -maxdepth 1 -type f ! -name '*regent*' ! -name '*.d' -exec cp -l -t "$work/target/debug/deps" {} + 2>/dev/null ||
-    find "$built/deps" -maxdepth 1 -type f ! -name '*regent*' ! -name '*.d' -exec cp -p -t "$work/target/debug/deps" {} +
-  find "$built/deps" -maxdepth 1 -type f ! -name '*regent*' -name '*.d' -exec cp -p -t "$work/target/debug/deps" {} +
-  cp -a "$built/build" "$built/.fingerprint" "$work/target/debug/"
-fi
-agent_test=cli
-[ -d "$work/source/agent/tests/cli" ] || agent_test=bad_input
-# As the checkout's tests are built: other features would mean other libraries.
+  mkdir -p "$copy/deps"
+  find "$built/deps" -maxdepth 1 -type f ! -name '*regent*' ! -name '*.d' -exec cp -l -t "$copy/deps" {} + 2>/dev/null ||
+    find "$built/deps" -maxdepth 1 -type f ! -name '*regent*' ! -name '*.d' -exec cp -p -t "$copy/deps" {} +
+  find "$built/deps" -maxdepth 1 -type f ! -name '*regent*' -name '*.d' -exec cp -p -t "$copy/deps" {} +
+  cp -a "$built/build" "$built/.fingerprint" "$copy/"
+done
+# As the checkout is built: other features would mean other libraries.
 (cd "$work/source" && env -u CARGO_MAKEFLAGS CARGO_TARGET_DIR="$work/target" CARGO_INCREMENTAL=0 REGENT_COMMIT="$commit" \
-  cargo test --quiet --workspace --locked --no-run --test "$agent_test" "${tests[@]}") >&2 9>&-
-mkdir "$work/programs"
-cp "${binaries[@]/#/$work/target/debug/}" "$work/programs/"
+  "$cargo" build --quiet --workspace "${binaries[@]/#/--bin=}") >&2 9>&-
+cp "${binaries[@]/#/$work/target/$debug/}" "$work/programs/"
 mv "$work/programs" "$dir"
 say "done in $((SECONDS - began)) s"
 echo "$dir"

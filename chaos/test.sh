@@ -8,4 +8,5 @@ cd "$(dirname "$0")/.."
 . chaos/harness.sh
 
 chaos=$(build_harness)
-cargo test --workspace --locked --no-fail-fast --config "target.'cfg(all())'.runner = ['$chaos', 'test-runner']" "$@"
+REGENT_BIN=$(chaos/cargo.sh --programs)/regent chaos/cargo.sh test --workspace --no-fail-fast \
+  --config "target.'cfg(all())'.runner = ['$chaos', 'test-runner']" "$@"

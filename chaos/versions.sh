@@ -15,7 +15,7 @@ for engine; do
     name=$engine-$version
     printf '\n==> %s %s\n' "$engine" "$version"
     rm -f "$out/$name.json"
-    REGENT_VERSIONS=$engine=$version "${CHAOS:-target/release/regent-chaos}" suite --engine "$engine" --seed "${SEED:-1}" ${ONLY:+--only "$ONLY"} \
+    REGENT_VERSIONS=$engine=$version "${CHAOS:-$(chaos/cargo.sh --built)/regent-chaos}" suite --engine "$engine" --seed "${SEED:-1}" ${ONLY:+--only "$ONLY"} \
       --report "$out/$name.json" </dev/null 2>&1 | tee "$out/$name.log" || failed+=("$name")
     [ ! -e "$out/$name.json" ] || reports+=("$out/$name.json")
   done < <(chaos/rootfs/versions.sh --list | awk -v engine="$engine" '$1 == engine { print $2 }')

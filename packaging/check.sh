@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the output of `make dist` with the distributions' own tools.
 #
-#   packaging/check.sh [DIRECTORY]      default: packages the binaries in target/debug first
+#   packaging/check.sh [DIRECTORY]      default: packages the binaries under test first
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 "$here/../chaos/prepare.sh" "$here/packages.txt"
@@ -11,9 +11,9 @@ trap 'rm -rf "$work"' EXIT
 
 lintian=(lintian --allow-root --fail-on 'error,warning')
 if [ $# = 0 ]; then
-  "$here/dist.sh" --programs "${CARGO_TARGET_DIR:-$here/../target}/debug" --out "$work/dist" --fast
-  # Debug binaries are not static, and --fast does not compress.
-  lintian+=(--suppress-tags 'missing-dependency-on-libc,uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball')
+  "$here/dist.sh" --programs "$("$here/../chaos/cargo.sh" --programs)" --out "$work/dist" --fast
+  # --fast does not compress.
+  lintian+=(--suppress-tags 'uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball')
 fi
 cd "${1:-$work/dist}"
 set -x

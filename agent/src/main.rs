@@ -290,6 +290,7 @@ impl Command {
 }
 
 fn main() -> ExitCode {
+    regent_sys::build::abort_on_panic();
     regent_sys::build::set_commit(env!("BUILD_COMMIT"));
     if let Some(code) =
         regent_supervisor::main_if_internal(std::env::args_os()).or_else(regent_node::fencing::ipmitool::exec_if_requested)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs Chromium, and embeds the current web console in the debug build of regentctl.
+# Installs Chromium, and embeds the current web console in regentctl.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . chaos/harness.sh

@@ -55,6 +55,15 @@ def free_port() -> int:
     raise Failed("no free port")
 
 
+def with_clock(offset: str) -> list[str]:
+    """The start of a command that runs a binary with its wall clock shifted, as in "+3d".
+
+    libfaketime cannot reach a static binary, so it shifts the clock of the emulator that makes the binary's system calls.
+    """
+    library = run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip()
+    return ["env", f"LD_PRELOAD={library}", f"FAKETIME={offset}", "FAKETIME_DONT_FAKE_MONOTONIC=1", f"qemu-{os.uname().machine}"]
+
+
 @contextmanager
 def own_network() -> Iterator[None]:
     """Keeps firewall rules and listeners away from the machine."""

@@ -5,9 +5,10 @@
 #
 #   SEED             of the generator (default 1)
 #   SERVERS          oldest or newest version of the engine (default: by SEED)
-#   REGENT_BIN       the agent; regentctl lies beside it (default: the debug build)
-#   REGENT_RELEASED  directory with the binaries of 2485ba03 (default: built by chaos/programs.sh)
-#   REGENT_PREVIOUS  the same for 0207943d
+#   REGENT_VERSIONS  names a version instead, such as mysql=8.4
+#   REGENT_BIN       the agent; regentctl lies beside it (default: the last build of `make scenario`)
+#   REGENT_PREVIOUS  directory with the binaries of the last release (default: built by chaos/programs.sh)
+#   REGENT_RELEASED  the same for 2485ba03, and REGENT_RELEASE_<commit> for any line of chaos/compat/releases.txt
 #   REGENT_SUITE     directory of the tests (default: this one)
 #   SAMPLE           absolute paths of the SQL files of a sample database such as pagila or sakila
 set -euo pipefail
@@ -20,7 +21,7 @@ case ${1:-} in
 esac
 [ "$(id -u)" = 0 ] || skip 'the servers run in root file systems of their own, which needs root'
 
-REGENT_BIN=$(realpath "${REGENT_BIN:-${CARGO_TARGET_DIR:-$here/../../target}/debug/regent}")
+REGENT_BIN=$(realpath "${REGENT_BIN:-$("$here/../cargo.sh" --built)/regent}")
 export REGENT_BIN PYTHONDONTWRITEBYTECODE=1
 tools=$("$here/../apps/install.sh" lint)/lint
 cd "${REGENT_SUITE:-$here}"

@@ -8,6 +8,7 @@ from backups import back_up, new_key, restore, store_flags, wait_archived, wait_
 from cluster import PROGRAMS, Cluster
 from commands import error_of, run, wait_for
 from emulators import Azure, Google
+from machine import with_clock
 
 
 @pytest.mark.parametrize("cloud", [Azure, Google], ids=["azure", "google"])
@@ -33,5 +34,5 @@ def test_a_repository_works_and_survives_an_unreadable_object(cloud):
         wait_red(cluster, cause)
         wait_for("the deletion of older scrubs", lambda: len(fnmatch.filter(store.names(), "*/outcomes/scrub/*")) == 1, 10)
         dispose = [PROGRAMS / "regent", "dispose", "--cluster=shop", "--older-than=2d", "--json", *store_flags(cluster)[:2]]
-        assert json.loads(run("faketime", "+3 days", *dispose))["disposals"] == [], "the repository's own clock decides"
+        assert json.loads(run(*with_clock("+3d"), *dispose))["disposals"] == [], "the repository's own clock decides"
         assert not fnmatch.filter(store.names(), "*/clock-*")

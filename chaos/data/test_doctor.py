@@ -11,7 +11,7 @@ import threading
 import pytest
 from cluster import PROGRAMS, SECRET, Cluster, Member
 from commands import error_of, run, wait_for, wait_for_answer
-from machine import PASSWORD, POSTGRES, USER, Install, directory, own_network
+from machine import PASSWORD, POSTGRES, USER, Install, directory, own_network, with_clock
 
 
 class Witness(Member):
@@ -112,18 +112,15 @@ def test_broken_repository(shop):
 
 
 def test_stopped_member_and_skewed_clock(shop, monkeypatch):
-    assert "INTERP" in run("readelf", "-l", PROGRAMS / "regent"), "faketime needs a dynamically linked agent"
     witness = shop.members[2]
     witness.stop()
     unknown = [f"unknown {check} m3" for check in ("ports", "clocks", "versions", "certificates", "backups")] + [
         "unknown parameters"
     ]
     expect(shop, 1, "failed quorum", "failed failover", "failed members m3", "warning ports m3", "unknown addresses", *unknown)
-    # The faketime program would not pass on the signal that stops the member.
     with monkeypatch.context() as patch:
-        patch.setenv("LD_PRELOAD", run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip())
-        patch.setenv("FAKETIME", "+90")
-        patch.setenv("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+        command = witness.command("run")
+        patch.setattr(witness, "command", lambda _: [*with_clock("+90"), *command])
         witness.start()
     expect(shop, 6, "warning clocks m3")
     witness.stop()

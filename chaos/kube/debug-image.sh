@@ -1,12 +1,11 @@
-# Makes demo.sh use debug binaries. Source this file.
+# Makes demo.sh use the binaries under test, instead of a release build. Source this file.
 # shellcheck shell=bash
 
 # use_debug_image CHECKOUT
 use_debug_image() {
-  local binaries=${CARGO_TARGET_DIR:-$1/target}/debug
   "$1/agent/console/build.sh" --if-possible >&2
-  # A test target brings the binaries of its package. `cargo build` would compile them a second time.
-  (cd "$1" && cargo test --quiet --locked --workspace --no-run --test cli --test regentctl --test api --test checks)
-  REGENT_IMAGE_ARCHIVE=$("$1/chaos/kube/image.sh" --programs "$binaries")
-  export REGENT_IMAGE_ARCHIVE REGENT_CHAOS_BIN=$binaries/regent-chaos
+  # shellcheck source=/dev/null
+  REGENT_CHAOS_BIN=$(cd "$1" && . chaos/harness.sh && build_harness regent-controller)
+  REGENT_IMAGE_ARCHIVE=$("$1/chaos/kube/image.sh" --programs "$("$1/chaos/cargo.sh" --programs)")
+  export REGENT_IMAGE_ARCHIVE REGENT_CHAOS_BIN
 }

@@ -32,10 +32,10 @@ name=${name:-demo}
 top=$(cd "$here/../.." && pwd)
 system=regent-system
 space=regent-demo
-chaos=${REGENT_CHAOS_BIN:-$top/target/release/regent-chaos}
+chaos=${REGENT_CHAOS_BIN:-$("$top/chaos/cargo.sh" --built)/regent-chaos}
 [ "$(id -u)" = 0 ] || fail "nodes need root (namespaces, mounts, cgroups)"
 case $engine in mysql|mariadb|postgres) ;; *) fail "there is no engine '$engine': say mysql, mariadb or postgres" ;; esac
-[ -x "$chaos" ] || fail "there is no program $chaos: make build, or set REGENT_CHAOS_BIN"
+[ -x "$chaos" ] || fail "there is no program $chaos: make build-programs, or set REGENT_CHAOS_BIN"
 
 if [ -n "${KUBECONFIG:-}" ]; then say "KUBECONFIG is not used: this makes a cluster of its own. For yours: $chaos kube --help"; fi
 archive=${REGENT_IMAGE_ARCHIVE:-$("$here/image.sh")}

@@ -37,7 +37,7 @@ case ${arch:-$(uname -m)} in
 esac
 [[ $tag =~ ^([a-z0-9.-]+:[0-9]+/)?[a-z0-9./_-]+:[A-Za-z0-9._-]+$ ]] || fail "'$tag' is no tag: say NAME:VERSION"
 target=$machine-unknown-linux-musl
-targets=${CARGO_TARGET_DIR:-$top/target}
+cargo=(env "CARGO_BUILD_TARGET=$target" "BUILD=$profile" "$top/chaos/cargo.sh")
 compiler=$machine-linux-gnu-gcc
 
 prepare() {
@@ -49,24 +49,17 @@ prepare() {
     say "installing the C compiler for $arch (${wanted[*]})"
     "$top/chaos/install.sh" "${wanted[@]}"
   fi
-  [ -d "$(cd "$top" && rustc --print sysroot)/lib/rustlib/$target" ] && return
-  command -v rustup >/dev/null || fail "this Rust cannot compile for $target, and there is no rustup to add it"
-  say "adding Rust's libraries for $target"
-  (cd "$top" && rustup target add "$target") >&2
 }
 
 compile() {
-  local variable=${target//-/_} packages=(-p regent -p regentctl)
+  local packages=(-p regent -p regentctl)
   [ ! -e "$top/controller/Cargo.toml" ] || packages+=(-p regent-controller)
   "$top/agent/console/build.sh" >&2
   say "compiling for $target (some minutes the first time)"
   (
     cd "$top"
-    export "CC_$variable=$compiler" "CARGO_TARGET_${variable^^}_LINKER=rust-lld"
     export REGENT_COMMIT=${REGENT_COMMIT:-$(git --git-dir=.git rev-parse HEAD 2>/dev/null || echo unknown)}
-    # Names of functions stay for backtraces; line tables would triple the image.
-    export CARGO_PROFILE_RELEASE_DEBUG=none CARGO_PROFILE_RELEASE_STRIP=debuginfo CARGO_PROFILE_DEV_STRIP=debuginfo
-    nice -n 19 cargo build --quiet --locked --profile "$profile" --target "$target" "${packages[@]}"
+    nice -n 19 "${cargo[@]}" build --quiet "${packages[@]}"
   ) >&2
 }
 
@@ -77,9 +70,7 @@ add_libraries() {
 }
 
 fill() {
-  local built=$targets/$target/$profile file
-  [ "$profile" != dev ] || built=$targets/$target/debug
-  [ -z "$programs" ] || built=$programs
+  local built=${programs:-$("${cargo[@]}" --built)} file
   mkdir -p "$1/etc" "$1/tmp"
   chmod 1777 "$1/tmp"
   for file in regent regentctl regent-controller; do

@@ -22,7 +22,7 @@ while [ $# -gt 0 ]; do
     *) rest+=("$1"); shift ;;
   esac
 done
-chaos=${REGENT_CHAOS_BIN:-$top/target/release/regent-chaos}
+chaos=${REGENT_CHAOS_BIN:-$("$top/chaos/cargo.sh" --built)/regent-chaos}
 [ -x "$chaos" ] || fail "there is no program $chaos: make build, or set REGENT_CHAOS_BIN"
 [ -n "${KUBECONFIG:-}" ] || fail "KUBECONFIG is not set"
 kubectl=$(command -v kubectl) || fail "no kubectl on PATH"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Many objects of kind Database on a real API server, and what one process that sees to them costs: memory, processor, requests a second.
 #
-#   chaos/kube/many.sh [--count 200] [--seconds 60] [--controller target/debug/regent-controller]
+#   chaos/kube/many.sh [--count 200] [--seconds 60] [--controller FILE]
 #
 # There are no nodes, so no server ever starts: nothing is quiet, and each database is looked at more often than one that is well.
 set -euo pipefail
@@ -17,8 +17,8 @@ done
 name=many$$
 . "$(dirname "$0")/layout.sh"
 top=$(cd "$here/../.." && pwd)
-controller=${controller:-${CARGO_TARGET_DIR:-$top/target}/debug/regent-controller}
-[ -x "$controller" ] || fail "there is no program $controller: cargo test --workspace --no-run --test api"
+controller=${controller:-$("$top/chaos/cargo.sh" --built)/regent-controller}
+[ -x "$controller" ] || fail "there is no program $controller: chaos/cargo.sh build --workspace --bin regent-controller"
 process=''
 end() {
   [ -z "$process" ] || kill "$process" 2>/dev/null || true

@@ -8,7 +8,7 @@
 #   database      a Database resource
 #   apps          stock connection pools through the primary Service
 #
-# It tests a debug build, unless REGENT_IMAGE_ARCHIVE and REGENT_CHAOS_BIN name another build.
+# It tests the binaries of chaos/cargo.sh, unless REGENT_IMAGE_ARCHIVE and REGENT_CHAOS_BIN name another build.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . chaos/verdict.sh

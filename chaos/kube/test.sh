@@ -43,10 +43,9 @@ export REGENT_TEST_KUBECONFIG=$workspace/kubeconfig
 unset REGENT_LIVE KUBECONFIG
 # Of the whole workspace: other features would build every dependency anew. It also runs the API's own tests of that name.
 chaos/test.sh --test api
-chaos/kube/token.sh "${CARGO_TARGET_DIR:-target}/debug/regent-controller"
+chaos/kube/token.sh "$(chaos/cargo.sh --built)/regent-controller"
 # On an API server of our own: a member with a real server, whose Secret is lost. The engines take turns.
 if [ -n "$name" ] && [ "$(id -u)" = 0 ]; then
   engines=(mysql mariadb postgres)
-  cargo test --quiet --locked --workspace --no-run --test cli
-  chaos/kube/lost-secret.sh "${engines[${SEED:-$((10#$(date +%j)))} % 3]}" "${CARGO_TARGET_DIR:-target}/debug/regent"
+  chaos/kube/lost-secret.sh "${engines[${SEED:-$((10#$(date +%j)))} % 3]}" "$(chaos/cargo.sh --programs)/regent"
 fi

@@ -5,7 +5,7 @@
 #   chaos/manual/fresh.sh [--programs DIRECTORY] ENGINE --shell               in that shell: on 1 systemctl status
 #
 # Each machine has /root/regent.deb, not yet installed, with the binaries in DIRECTORY (default: beside REGENT_BIN,
-# or target/debug).
+# or the last build of `make scenario`).
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR source=machines.sh
 . "$(dirname "$0")/machines.sh"

@@ -3,7 +3,7 @@
 # shellcheck shell=bash source=/dev/null
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck disable=SC2034 # for the calling script
-programs=$(dirname "$(realpath -m "${REGENT_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug/regent}")")
+programs=$("$repo/chaos/cargo.sh" --programs)
 . "$repo/chaos/verdict.sh"
 
 address() { printf '10.0.0.%s' "$1"; }

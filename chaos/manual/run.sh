@@ -4,7 +4,7 @@
 #   chaos/manual/run.sh [--programs DIRECTORY] [PYTEST-ARGUMENT…]      chaos/manual/run.sh -k haproxy -s
 #   chaos/manual/run.sh [--programs DIRECTORY] --shell                 keeps the machines up: run `pytest -k PAGE` in that shell
 #
-# DIRECTORY holds `regent` and `regentctl` (default: target/debug). ../blackbox/page.py describes the markers in the pages.
+# DIRECTORY holds `regent` and `regentctl` (default: as in fresh.sh). ../blackbox/page.py describes the markers in the pages.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR source=machines.sh
 . "$(dirname "$0")/machines.sh"

@@ -4,7 +4,7 @@
 #   chaos/pods/run.sh [--engine ENGINE] [--programs DIRECTORY] [--keep] [PYTEST-ARGUMENT…]
 #   chaos/pods/run.sh --engine mysql test_restore.py
 #
-#   --programs   directory with Regent's binaries (default: a debug build)
+#   --programs   directory with Regent's binaries (default: built by chaos/cargo.sh)
 #   --keep       leave Kubernetes running for the next run; `chaos/kube/down.sh --name pods` removes it
 # shellcheck source=/dev/null disable=SC2154 # layout.sh sets the cluster's paths and addresses
 set -euo pipefail

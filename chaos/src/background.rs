@@ -175,7 +175,7 @@ fn usage_hints(cluster: &Cluster, view: &ClusterView) -> Result<String> {
         ),
         engine => format!("MYSQL_PWD=$(cat {}) {chroot}{engine} -h {host} -P {port} -u app app", password.display()),
     };
-    let ctl = std::env::current_exe().context("find this program")?.with_file_name("regentctl");
+    let ctl = crate::cluster::regentctl_binary()?;
     let ctl = format!("{} --address {} --token-file {}", ctl.display(), first.api_address(), cluster.token_file().display());
     let primary = view.primary.context("find the primary")?;
     let primary = *cluster.server_pids(primary)?.first().context("find the primary's server")?;

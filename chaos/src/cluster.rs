@@ -41,7 +41,7 @@ use regent_core::settings::Durability;
 use regent_core::{EngineKind, MemberId, Settings};
 
 pub use binaries::Binaries;
-pub(crate) use builder::regent_binary;
+pub(crate) use builder::{regent_binary, regentctl_binary};
 pub use builder::{Builder, Profile};
 pub(crate) use command::run_verbose;
 pub use faults::{Component, CrashLoop, Direction, SignalledProcesses};

@@ -16,6 +16,7 @@ static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} ({:.8})", env!("CARGO_PKG_VERSION"), option_env!("REGENT_COMMIT").unwrap_or("unknown")));
 
 fn main() -> ExitCode {
+    regent_sys::build::abort_on_panic();
     let args = Args::parse();
     let result = match args.command {
         Some(Command::Version) => {

@@ -22,3 +22,12 @@ pub fn commit() -> &'static str {
 pub fn is_replaced(pid: u32) -> bool {
     crate::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }
+
+/// Makes a panic end the process in every Cargo profile, as it does in the packages. Tokio would otherwise end only one task.
+pub fn abort_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::abort();
+    }));
+}

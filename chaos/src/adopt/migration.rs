@@ -422,7 +422,7 @@ pub(super) fn regentctl(cluster: &Cluster, args: &[&str]) -> Result<Output> {
 }
 
 pub(super) fn regentctl_command(cluster: &Cluster, args: &[&str]) -> Result<Command> {
-    let binary = std::env::current_exe()?.with_file_name("regentctl");
+    let binary = crate::cluster::regentctl_binary()?;
     let addresses: Vec<String> = cluster.members().iter().map(|member| member.api_address()).collect();
     let mut command = Command::new(binary);
     command.arg("--token-without-tls");

@@ -391,6 +391,11 @@ pub(crate) fn regent_binary() -> Result<PathBuf> {
     found.context("no `regent` beside this program: build it (`cargo build -p regent`) or set REGENT_BIN")
 }
 
+/// The `regentctl` beside [`regent_binary`].
+pub(crate) fn regentctl_binary() -> Result<PathBuf> {
+    Ok(regent_binary()?.with_file_name("regentctl"))
+}
+
 fn create_certificates(regent: &Path, layout: &Layout) -> Result<()> {
     let mut args: Vec<OsString> = vec!["certs".into(), "--dir".into(), layout.tls_dir().into()];
     args.extend(["--cluster".into(), "demo".into()]);

@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::sleep;
 
-use super::{BACKUP_TIMEOUT, HEALTH_TIMEOUT, Outage, POLL_INTERVAL, Scenario, WRITE_PERIOD, log_step, verify};
+use super::{BACKUP_TIMEOUT, HEALTH_TIMEOUT, Outage, POLL_INTERVAL, Scenario, WRITE_PERIOD, log_step};
 use crate::cluster::run_verbose;
 use crate::ensure_in_time;
 use crate::workload::{Load, Workload};
@@ -44,7 +44,7 @@ impl Scenario {
         log_step("restored", requested_at);
         self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         log_step("all members healthy again", requested_at);
-        verify::check_members(&self.targets, &self.write_log, target_ns).await?;
+        self.check_restored(target_ns).await?;
         ensure!(self.run_regentctl(&["restore", "--latest", "--yes"]).await.is_err(), "the pre-restore data was overwritten");
 
         let writers = Workload::start(&self.targets, &self.write_log, Load::light())?;
@@ -85,7 +85,7 @@ impl Scenario {
 
     async fn run_regentctl(&self, args: &[&str]) -> Result<String> {
         let addresses: Vec<String> = self.cluster.members().iter().map(|member| member.api_address()).collect();
-        let mut command = Command::new(std::env::current_exe()?.with_file_name("regentctl"));
+        let mut command = Command::new(crate::cluster::regentctl_binary()?);
         command.arg("--token-without-tls");
         command.arg("--address").arg(addresses.join(",")).arg("--token-file").arg(self.cluster.token_file()).args(args);
         tokio::task::spawn_blocking(move || run_verbose(command)).await.context("wait for regentctl")?

@@ -14,14 +14,29 @@ const SEEDS: u64 = 12_000;
 
 /// Executable scripts that have no row in `scenarios.yaml`. They provision, measure, or are a step of a scenario or of `make
 /// test-kube`.
-const OTHER_SCRIPTS: &str = "deny install prepare programs retry scenario test test-all versions \
+const OTHER_SCRIPTS: &str = "cargo deny install prepare programs retry scenario test test-all versions \
     kube/apart kube/apiserver kube/build kube/check kube/control-plane kube/csi kube/demo kube/down kube/image kube/images \
     kube/inside kube/kube-proxy kube/lost-secret kube/many kube/network kube/node kube/node-init kube/test kube/token \
     kube/turn kube/up kube/volumes";
 
 static TABLE: LazyLock<Table> = LazyLock::new(|| Table::read(Path::new(table::PATH)).expect("read the table"));
+/// The table of a run with the chart tests, which take their time from the scenarios.
+static WITH_CHARTS: LazyLock<Table> = LazyLock::new(|| {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/chart-seconds");
+    let output = std::process::Command::new(script).env("SEED", "0").output().expect("run the script");
+    let seconds: u32 = String::from_utf8_lossy(&output.stdout).trim().parse().expect("a number of seconds");
+    let mut table = Table::read(Path::new(table::PATH)).expect("read the table");
+    table.budget_seconds -= seconds;
+    table
+});
 /// The cases that CI selects for each seed when no files have changed, indexed by seed.
-static PLANS: LazyLock<Vec<Vec<Case<'static>>>> = LazyLock::new(|| (0..SEEDS).map(|seed| plan(&TABLE, seed, &[])).collect());
+static PLANS: LazyLock<Vec<Vec<Case<'static>>>> =
+    LazyLock::new(|| (0..SEEDS).map(|seed| plan(table_of(seed), seed, &[])).collect());
+
+/// As in `.ci/chart-seconds`, a third of the seeds run the chart tests.
+fn table_of(seed: u64) -> &'static Table {
+    if (seed / 3).is_multiple_of(3) { &WITH_CHARTS } else { &TABLE }
+}
 
 /// The shell command of each scenario variant on each engine, split at spaces.
 fn commands() -> Vec<Vec<String>> {
@@ -46,8 +61,8 @@ fn every_scenario_variant_is_in_at_least_one_in_400_ci_plans() {
 
 #[test]
 fn every_ci_plan_fits_the_time_budget_and_runs_the_fault_suite_on_all_engines() {
-    for (seed, plan) in PLANS.iter().enumerate() {
-        assert!(total_seconds(plan) <= TABLE.budget_seconds, "seed {seed} needs {} s", total_seconds(plan));
+    for (seed, plan) in (0..).zip(PLANS.iter()) {
+        assert!(total_seconds(plan) <= table_of(seed).budget_seconds, "seed {seed} needs {} s", total_seconds(plan));
         let engines: BTreeSet<_> =
             plan.iter().filter(|case| case.row.scenario() == "faults").map(|case| case.engine.as_str()).collect();
         assert_eq!(engines.len(), 3, "seed {seed}");
@@ -64,9 +79,9 @@ fn ci_plan_is_determined_by_the_seed() {
 fn every_ci_plan_includes_a_scenario_for_the_changed_file() {
     for (path, expected) in [("agent/proxy/src/lib.rs", "proxy"), ("chaos/data/test_dns.py", "dns-outage")] {
         for seed in 0..100 {
-            let plan = plan(&TABLE, seed, &[path.to_owned()]);
+            let plan = plan(table_of(seed), seed, &[path.to_owned()]);
             assert!(plan.iter().any(|case| case.row.name.contains(expected)), "seed {seed} ignores {path}");
-            assert!(total_seconds(&plan) <= TABLE.budget_seconds);
+            assert!(total_seconds(&plan) <= table_of(seed).budget_seconds);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::Write as _;
+use std::path::PathBuf;
 use std::process::Command;
 
 use regent_core::EngineKind;
@@ -41,6 +42,12 @@ pub(crate) fn supervisor_supports(option: &str) -> bool {
     let Some(binary) = std::env::var_os("REGENT_BIN") else { return true };
     let help = Command::new(binary).args(["supervise", "--help"]).output().expect("run the program that REGENT_BIN names");
     String::from_utf8_lossy(&help.stdout).contains(option)
+}
+
+/// The `regentctl` beside the agent under test.
+pub(crate) fn regentctl() -> PathBuf {
+    let sibling = std::env::var_os("REGENT_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_regent-chaos").into());
+    PathBuf::from(sibling).with_file_name("regentctl")
 }
 
 /// Builds the agent binary by compiling one of its tests. `cargo test` builds only the binaries of the package under test.

@@ -37,8 +37,7 @@ const CONFIG_CHANGE_ARGS: [&str; 3] = ["config", "set", "failover.max_lag=7"];
 
 /// Runs the `regentctl` next to the agent binary against these addresses.
 fn regentctl_at(addresses: &str, arguments: &[&str]) -> Result<Output> {
-    let test_binary = std::env::current_exe().context("find this program")?;
-    let binary = test_binary.ancestors().nth(2).context("find the binary directory")?.join("regentctl");
+    let binary = crate::common::regentctl();
     let mut command = Command::new(&binary);
     command.args(["--address", addresses]).args(arguments).env("HOME", "/nowhere");
     command.output().with_context(|| format!("run {}", binary.display()))

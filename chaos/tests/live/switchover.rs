@@ -40,7 +40,7 @@ impl<'c> Clients<'c> {
     }
 
     fn regentctl(&self, args: &[&str]) -> Result<Output> {
-        let mut command = Command::new(std::path::Path::new(env!("CARGO_BIN_EXE_regent-chaos")).with_file_name("regentctl"));
+        let mut command = Command::new(crate::common::regentctl());
         command.arg("--address").arg(self.cluster.members()[0].api_address()).arg("--token-file").arg(self.cluster.token_file());
         command.arg("--token-without-tls").args(args).output().context("run regentctl")
     }
