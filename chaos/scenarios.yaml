@@ -305,6 +305,15 @@ rows:
     needs: [root]
     seconds: 300
     run: chaos/data/run.sh $ENGINE test_values.py -s
+  - name: restore/unreplayable
+    engines: [mysql, mariadb]
+    needs: [root, micromamba]
+    seconds: 300
+    run: chaos/data/run.sh $ENGINE ../console/test_unreplayable.py
+  - name: restore/logins
+    needs: [root, micromamba]
+    seconds: 180
+    run: chaos/data/run.sh $ENGINE test_logins.py
   - name: restore-soak
     needs: [root]
     seconds: 180

@@ -59,8 +59,12 @@ pub(crate) fn parse_action(path: &str, body: Value, backend: &dyn Backend, query
         "/passwords" => Action::Renew(parse_body(body)?),
         "/cut" => Action::Cut(parse_body(body)?),
         "/restore" => {
+            let (mut body, mut options) = (body, RestoreOptions::default());
+            // The released `Restore` cannot gain a field.
+            if let Some(transactions) = body.as_object_mut().and_then(|fields| fields.remove("skip_transactions")) {
+                options.skip_transactions = parse_body(transactions)?;
+            }
             let Restore { to, founding, backup, hold_events, dry_run: body_dry_run } = parse_body(body)?;
-            let mut options = RestoreOptions::default();
             (options.backup, options.hold_events) = (backup, hold_events);
             Action::Restore { wish: to, founding, options, dry_run: dry_run || body_dry_run }
         }

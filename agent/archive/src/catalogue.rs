@@ -12,6 +12,7 @@ mod clocks;
 mod damaged;
 mod sparse;
 mod target_txn;
+mod unreplayable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -27,9 +28,10 @@ use crate::damage::Damage;
 use crate::layout::{BaseId, EpochId, EpochStart, Manifest, Piece, Verified};
 use crate::lineage::{has_reached, is_on_lineage};
 use crate::summary::Omitted;
+use crate::unreplayable::Unreplayable;
 pub use clocks::AmbiguousTime;
 pub(crate) use sparse::PieceId;
-use target_txn::TargetTxn;
+pub(crate) use target_txn::TargetTxn;
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct BaseBackup {
@@ -59,6 +61,8 @@ pub struct Catalogue {
     pub(crate) unusable: BTreeMap<BaseId, String>,
     /// Indexes of the pieces whose header is known, but whose bytes are damaged.
     unreadable_pieces: BTreeSet<usize>,
+    /// Only in a sparse catalog: the transactions that a replay has failed on.
+    pub(crate) unreplayable: Vec<Unreplayable>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -186,14 +190,7 @@ impl Catalogue {
     /// The recovery window: all restorable times, oldest first. There is a gap between any two spans.
     #[must_use]
     pub fn window(&self) -> Vec<Span> {
-        let mut spans: Vec<Span> = Vec::new();
-        for Coverage { span, .. } in self.usable_bases().map(|(_, coverage)| coverage) {
-            match spans.last_mut() {
-                Some(last) if span.from <= last.to => last.to = last.to.max(span.to),
-                _ => spans.push(span),
-            }
-        }
-        spans
+        merge_spans(self.usable_bases().map(|(_, coverage)| coverage.span))
     }
 
     /// Whether a restore may start from this backup: it is intact and has no discarded transactions.
@@ -202,8 +199,10 @@ impl Catalogue {
     }
 
     /// Whether another copy of the cluster took the backup, or the backup has transactions that the next primary lacked.
-    fn is_foreign(&self, Manifest { promotion, position, .. }: &Manifest) -> bool {
-        let Some(promotion) = promotion else { return false };
+    fn is_foreign(&self, base: &BaseBackup) -> bool {
+        let Manifest { promotion, position, .. } = &base.manifest;
+        // A discarded MariaDB transaction looks like one that is not archived yet, until the new primary reaches its number.
+        let Some(promotion) = promotion else { return matches!(position, Position::Mariadb(_)) && self.may_have_diverged(base) };
         let promoted_ms = self.epochs.get(&promotion.epoch_id).and_then(|start| start.promoted_ms);
         let next = self.epochs.values().find(|start| start.follows.is_some_and(|(epoch, _)| epoch == promotion.epoch_id));
         promoted_ms.is_some_and(|ms| ms != promotion.at_ms) || next.is_some_and(|next| !has_reached(&next.position, position))
@@ -417,7 +416,7 @@ impl Catalogue {
             first
         };
         let end = self.unreadable_pieces.range(start..end).next().map_or(end, |damaged| first.max(*damaged));
-        let diverged = diverged || self.is_foreign(&base.manifest);
+        let diverged = diverged || self.is_foreign(base);
         let to = end.checked_sub(1).map_or(*at, |last| self.lineage[last].complete.max(*at));
         Coverage { first, end, span: Span { from: *at, to }, diverged }
     }
@@ -472,6 +471,18 @@ impl Catalogue {
             reaches: reached.unwrap_or_else(|| base.manifest.position.clone()),
         }
     }
+}
+
+/// Joins the spans that overlap. They must be sorted by their start.
+fn merge_spans(spans: impl Iterator<Item = Span>) -> Vec<Span> {
+    let mut merged: Vec<Span> = Vec::new();
+    for span in spans {
+        match merged.last_mut() {
+            Some(last) if span.from <= last.to => last.to = last.to.max(span.to),
+            _ => merged.push(span),
+        }
+    }
+    merged
 }
 
 impl Plan {

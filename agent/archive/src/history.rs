@@ -16,6 +16,7 @@ mod outline;
 mod pieces;
 mod scrub;
 mod summaries;
+mod unreplayable;
 pub(crate) mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -190,6 +190,8 @@ pub(crate) mod name {
     pub(crate) const DRILLS: &str = "drills";
     pub(crate) const DUMPS: &str = "dumps/";
     pub(crate) const OUTCOMES: &str = "outcomes";
+    /// Among the outcomes, so that the primary's archiver notices a new record.
+    pub(crate) const UNREPLAYABLE: &str = "outcomes/unreplayable";
     pub(crate) const FORK: &str = "fork.json";
     pub(crate) const ABANDONED: &str = "abandoned.json";
     pub(crate) const PREDECESSOR: &str = "predecessor.json";
@@ -198,6 +200,10 @@ pub(crate) mod name {
 
     pub(crate) fn outcome(kind: &str, number: u64) -> String {
         format!("{OUTCOMES}/{kind}/{number:020}.json")
+    }
+
+    pub(crate) fn unreplayable(transaction: &str) -> String {
+        format!("{UNREPLAYABLE}/{}.json", transaction.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-"))
     }
 
     pub(crate) fn checksums(base: &BaseId) -> String {

@@ -11,6 +11,7 @@
 //!                               /drills/<time>.json         the outcome of a restore drill
 //!                               /dumps/base/<time>-<random>/…   a logical dump; same file layout as base/
 //!                               /outcomes/<kind>/<time>.json    the last scrub, and the last failure of each task
+//!                               /outcomes/unreplayable/<transaction>.json   a transaction that a replay has failed on
 //!                               /fork.json, abandoned.json      see [`fork`]
 //!                               /predecessor.json           the cluster that this cluster was restored from
 //!  <url>/<cluster>/journal/<last>-<first>-<member>          entries of a member's journal, as JSON lines
@@ -51,6 +52,7 @@ pub mod selection;
 mod ship;
 mod summary;
 mod tail;
+mod unreplayable;
 mod wal;
 pub mod wal_edit;
 mod write_times;
@@ -75,3 +77,4 @@ pub use retention::RetentionPolicy;
 pub use schedule::Schedule;
 pub use selection::{HistoryPlan, HistorySelector};
 pub use ship::{PrimaryInfo, Shipped, Shipper};
+pub use unreplayable::{Unreplayable, transaction_name};

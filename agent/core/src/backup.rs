@@ -239,6 +239,9 @@ pub struct RestoreOptions {
     pub backup: Option<String>,
     /// Disable scheduled events and `pg_cron` jobs in the restored data.
     pub hold_events: bool,
+    /// The transactions to leave out if the replay fails on them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub skip_transactions: Vec<String>,
 }
 
 impl UpgradeStep {

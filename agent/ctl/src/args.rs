@@ -443,6 +443,9 @@ pub(crate) struct Restore {
     /// Disable all scheduled events and pg_cron jobs in the restored data, and print how to enable each.
     #[arg(long, conflicts_with_all = ["done", "undo"])]
     pub(crate) hold_events: bool,
+    /// Leave out this transaction (a GTID) if it cannot be replayed. Its changes are then lost. May be repeated.
+    #[arg(long, value_name = "TRANSACTION", conflicts_with_all = ["done", "undo"])]
+    pub(crate) skip_transaction: Vec<String>,
     /// Restore on this member (name or ID). By default Regent selects a healthy replica.
     #[arg(long)]
     pub(crate) member: Option<String>,

@@ -42,7 +42,13 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
     let is_done_or_undo = matches!(to, RestoreAction::Done | RestoreAction::Undo);
     let request = |dry_run| {
         let (history_id, backup) = (args.founding.clone(), args.backup.clone());
-        json!(requests::Restore { to: to.clone(), founding: history_id, backup, hold_events: args.hold_events, dry_run })
+        let mut body =
+            json!(requests::Restore { to: to.clone(), founding: history_id, backup, hold_events: args.hold_events, dry_run });
+        // Older agents refuse a field that they do not know.
+        if !args.skip_transaction.is_empty() {
+            body["skip_transactions"] = json!(args.skip_transaction);
+        }
+        body
     };
     if !is_done_or_undo {
         let plan = agent.send_change(Method::POST, "/restore", &request(true)).await?;

@@ -41,7 +41,7 @@ use regent_core::{EngineKind, Position, Reason};
 use regent_node::config::source::ConfigSource;
 use regent_node::config::{Backup, Config};
 use regent_node::logs::LogFormat;
-use regent_node::state::{backup_history, backup_status};
+use regent_node::state::{backup_history, backup_status, unreplayable};
 use regent_node::{clock, logs, pod};
 use regent_sys::fs::{self, OpenOptions};
 use rustix::fs::{FlockOperation, flock};
@@ -360,6 +360,7 @@ impl Archiver {
             .and_then(|me| primary_position(&view, me, polled_at))
             .map(|(position, at)| self.primary_info(&view, view.epoch, position, at));
         self.record_unreported_failures(&view).await;
+        self.record_unreplayable(&view).await;
         if !view.stopped {
             self.backups.tick(&view, me.map(|me| me.id), &mut self.status).await;
         }
@@ -397,6 +398,20 @@ impl Archiver {
         if history.last_drill().await.ok().flatten().is_none_or(|last| last.at_ms < failed.at_ms) {
             let error = anyhow::anyhow!(failed.error.clone());
             crate::restore::record_failure(&history, Drill { member: self.config.member.name.clone(), ..failed }, &error).await;
+        }
+    }
+
+    /// Stores the agent's report of a transaction that stopped this replica's applier. After an error the next round tries again.
+    async fn record_unreplayable(&self, view: &ClusterView) {
+        let Some((history, record)) = unreplayable::pending(self.config.exchange()) else { return };
+        let store = async {
+            if history == self.history_id(view) {
+                BackupHistory::open(&self.store, &view.name, &history).record_unreplayable(&record).await?;
+            }
+            anyhow::Ok(unreplayable::clear(self.config.exchange())?)
+        };
+        if let Err(error) = store.await {
+            tracing::warn!(%error, "Cannot record that transaction {} cannot be replayed", record.transaction);
         }
     }
 

@@ -6,6 +6,7 @@ pub mod archiver;
 mod available_memory;
 pub mod backup;
 mod command;
+mod copy_start;
 pub mod dispose;
 pub mod dump;
 mod free_space;

@@ -8,6 +8,7 @@
 
 mod drill;
 mod history;
+mod logins;
 mod online;
 mod partial;
 mod plan;
@@ -18,6 +19,7 @@ pub(crate) mod tablespace_mapping;
 mod target;
 mod temporary;
 mod time;
+mod unreplayable;
 pub mod verify;
 
 use anyhow::{Context as _, bail, ensure};
@@ -73,6 +75,9 @@ pub struct Args {
     /// Disable all scheduled events and pg_cron jobs in the restored data, and print how to enable each.
     #[arg(long, conflicts_with = "drill")]
     hold_events: bool,
+    /// Leave out this transaction (a GTID) if it cannot be replayed. Its changes are then lost. May be repeated.
+    #[arg(long, value_name = "TRANSACTION", conflicts_with_all = ["follow", "done", "undo", "drill"])]
+    skip_transaction: Vec<String>,
     /// Restore the tablespace from OLDDIR into the empty NEWDIR instead of the data directory (PostgreSQL). May be repeated.
     #[arg(long, value_name = "OLDDIR=NEWDIR", conflicts_with = "drill")]
     tablespace_mapping: Vec<tablespace_mapping::Mapping>,
@@ -246,6 +251,11 @@ async fn plan_restore(args: &Args, config: &Config, request: &SearchRequest) -> 
             .tag(format!("the backups of {cluster} are of {engine}, but `{}` sets `engine: {}`", args.source, config.engine))
     );
     plan.check_settings(config)?;
+    plan.allow_skips(&args.skip_transaction)?;
+    // A drill finds out whether the record is right. A pod has no other way to try.
+    if !args.wish.drill && !args.founds {
+        plan.check_replayable()?;
+    }
     println!("{plan}");
     Ok(plan)
 }

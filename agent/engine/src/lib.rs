@@ -20,6 +20,7 @@ pub mod error;
 mod error_text;
 pub mod examine;
 mod external;
+mod failed_transaction;
 pub mod host;
 mod live_config;
 mod log_retention;
@@ -51,6 +52,7 @@ pub use config::{Config, Secret};
 pub use error::{EngineError, Fault};
 pub use examine::{Finding, PreflightReport, ServerPosition, SocketLogin, SourceProfile};
 pub use external::{ExternalServer, Permit, SourceEndpoint, SourceStatus};
+pub use failed_transaction::FailedTransaction;
 pub use host::Host;
 pub use log_retention::ArchivedLog;
 pub use major_upgrade::{MajorUpgrade, OldInstallation, UpgradeProfile};
@@ -65,7 +67,7 @@ pub use replication_tls::{Authority, Certificate, DatabaseCa, ReplicationTls, Se
 pub use secret::proof;
 pub use temporary::{ReplayProgress, TemporaryOps};
 pub use types::*;
-pub use user_accounts::{Login, NewPassword, UserAccounts};
+pub use user_accounts::{Login, NewPassword, StoredPasswords, UserAccounts};
 pub use verify::Contents;
 
 /// The timeout of a server start that first scans the newest binlog: up to a GiB, from a cold disk.

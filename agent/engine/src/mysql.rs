@@ -59,6 +59,7 @@ use regent_supervisor::protocol::{Job, Rpc, Start, StopMode};
 use crate::config::{Config, Secret, other_engine_files};
 use crate::error::{EngineError, Fault};
 use crate::examine::SourceProfile;
+use crate::failed_transaction::FailedTransaction;
 use crate::host::Host;
 use crate::live_config::LiveConfig;
 use crate::mysql_family::parameters::Administrator;
@@ -527,6 +528,17 @@ impl Tls for Mysql {
 impl BinlogReplication for Mysql {
     fn errant_transactions(&self) -> Option<&dyn ErrantTransactions> {
         Some(self)
+    }
+
+    async fn failed_transaction(&self, deadline: Duration) -> Result<Option<FailedTransaction>, EngineError> {
+        let call = Call::new("find the failed transaction", deadline);
+        state::failed_transaction(&mut *self.status.lock(&call).await?, &call).await
+    }
+
+    async fn binlog_start(&self, deadline: Duration) -> Result<Option<Position>, EngineError> {
+        let call = Call::new("find the start of the binlog", deadline);
+        let row = self.status.lock(&call).await?.row(&call, "SELECT @@GLOBAL.gtid_purged AS purged").await?;
+        row.map(|row| state::parse_gtids(row.text("purged"), &call).map(Position::Mysql)).transpose()
     }
 
     async fn reserve_replica_connections(&self, disconnected: usize, deadline: Duration) -> Result<(), EngineError> {

@@ -101,6 +101,11 @@ pub trait TemporaryOps: Send + Sync {
     #[released_as(replayed)]
     async fn replay_progress(&self, host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError>;
 
+    /// Counts the transaction that has stopped the replay as applied. [`TemporaryOps::begin`] then continues after it.
+    async fn skip_transaction(&self, _gtid: &str, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::unsupported("skip a transaction"))
+    }
+
     /// Ends the replay of the log up to `end`, and clears the replication source, log retention and archive status from before
     /// the restore. Later writes cannot be confused with anything archived before.
     #[released_as(finish)]

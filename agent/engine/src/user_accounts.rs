@@ -54,7 +54,35 @@ pub trait UserAccounts: Send + Sync {
     async fn end_old_passwords(&self, _now: u64, _deadline: Duration) -> Result<Option<u64>, EngineError> {
         Ok(None)
     }
+
+    /// Reads the hashes and expiry times of an account's current and old password.
+    async fn export_passwords(&self, _account: &str, _deadline: Duration) -> Result<StoredPasswords, EngineError> {
+        Err(EngineError::unsupported("read an account's passwords"))
+    }
+
+    /// On a temporary server: sets what another server has exported, unless the account does not exist here. The change takes
+    /// effect at the next start.
+    async fn import_passwords(&self, _passwords: &StoredPasswords, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::unsupported("set an account's passwords"))
+    }
 }
+
+/// An account's passwords as a server stores them. It has no `Debug`, because a hash is a secret too.
+pub struct StoredPasswords {
+    pub(crate) account: String,
+    /// The statements that set them.
+    pub(crate) sql: String,
+    /// PostgreSQL: the statements also name the account's second role.
+    pub(crate) has_second_role: bool,
+}
+
+impl StoredPasswords {
+    pub(crate) fn new(account: &str, statements: impl Iterator<Item = String>) -> Self {
+        Self { account: account.to_owned(), sql: statements.map(|sql| sql + "; ").collect(), has_second_role: false }
+    }
+}
+
+pub(crate) const COPY_ACTION: &str = "copy an account's passwords";
 
 /// The application's privileges on MySQL and MariaDB if another account owns the database.
 pub(crate) const WRITE_PRIVILEGES: &str =

@@ -12,3 +12,4 @@ pub mod journal_outbox;
 pub mod record;
 pub mod restore_request;
 pub mod snapshot_marks;
+pub mod unreplayable;

@@ -4,4 +4,5 @@ pub(crate) mod cdc;
 pub(crate) mod log_retention;
 pub(crate) mod restore;
 pub(crate) mod snapshot_barrier;
+pub(crate) mod unreplayable;
 pub(crate) mod upgrade;

@@ -72,9 +72,8 @@ pub(crate) struct Shared {
     /// Why the data volume cannot be used.
     pub(crate) mount_error: watch::Sender<Option<String>>,
     pub(crate) errant_suspects: watch::Sender<Option<crate::server::errant::ErrantSuspects>>,
-    /// MariaDB: the [transaction count](regent_core::Position::amount) at which the last repair of errant transactions reset the
-    /// binlog.
-    pub(crate) binlog_reset_position: AtomicU64,
+    /// The last transaction that the archiver was told cannot be replayed.
+    pub(crate) reported_transaction: watch::Sender<String>,
     /// How to help a starting server finish its WAL recovery.
     pub(crate) startup_action: watch::Sender<StartupAction>,
     /// No quorum was confirmed for a whole lease.

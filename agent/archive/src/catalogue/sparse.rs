@@ -67,7 +67,7 @@ impl Catalogue {
         SearchResult { index: index_of(low + usize::from(probe(low))), uncertain_index }
     }
 
-    /// The pieces that every query needs: where each epoch ends, and where the replay of each base backup starts.
+    /// The pieces that every query needs: where each epoch ends, and where the replay of each base backup starts or fails.
     pub(crate) fn needed_for_bases(&self) -> Vec<PieceId> {
         let mut indexes: Vec<usize> =
             self.omitted_where(|before, after| !is_monotonic(&before.reaches, &after.reaches)).collect();
@@ -79,6 +79,7 @@ impl Catalogue {
                 self.possible_restart_point(index),
             ]);
         }
+        indexes.extend(self.unreplayable_txns().map(|(_, txn)| self.possible_txn_piece(&txn)));
         let damaged = self.harmful_damage().filter_map(Damage::pieces).map(RangeInclusive::into_inner);
         let damaged = damaged.flat_map(|((epoch, first), last)| [(epoch, first.saturating_sub(1)), (epoch, first), last]);
         self.epochs.values().filter_map(|start| start.follows).chain(damaged).chain(self.with_predecessors(indexes)).collect()
@@ -93,10 +94,7 @@ impl Catalogue {
                 self.with_predecessors(self.omitted_where(|before, after| side_of_target(before) != side_of_target(after)))
             }
             (_, None | Some(TargetTxn::Xid(_))) => Vec::new(),
-            (_, Some(txn)) => {
-                let SearchResult { index, uncertain_index } = self.search(|piece| !txn.is_in_archive(&piece.reaches));
-                self.with_predecessors([uncertain_index.unwrap_or(index)])
-            }
+            (_, Some(txn)) => self.with_predecessors([self.possible_txn_piece(&txn)]),
         }
     }
 
@@ -143,6 +141,12 @@ impl Catalogue {
     fn target_txn(&self, target: &RecoveryTarget) -> Option<TargetTxn> {
         let RecoveryTarget::Before(text) = target else { return None };
         TargetTxn::parse(text, &self.bases.first()?.manifest.position).ok()
+    }
+
+    /// The index of the transaction's piece, or the index after a run of omitted pieces that may contain it.
+    fn possible_txn_piece(&self, txn: &TargetTxn) -> usize {
+        let SearchResult { index, uncertain_index } = self.search(|piece| !txn.is_in_archive(&piece.reaches));
+        uncertain_index.unwrap_or(index)
     }
 
     /// [`Catalogue::file_start`], or the index after a later run of omitted pieces that may contain the file's start.

@@ -6,7 +6,7 @@ use regent_core::position::{GtidSet, Lsn, MariadbGtids, Position};
 use crate::binlog::Gtid;
 use crate::lineage::has_reached;
 
-pub(super) enum TargetTxn {
+pub(crate) enum TargetTxn {
     Position(Position),
     Lsn(Lsn),
     Xid(u32),
@@ -14,7 +14,7 @@ pub(super) enum TargetTxn {
 
 impl TargetTxn {
     /// Parses `text` in the notation of the engine that `sample` belongs to.
-    pub(super) fn parse(text: &str, sample: &Position) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str, sample: &Position) -> Result<Self, String> {
         let text = text.trim();
         let parsed = match sample {
             Position::Mysql(_) => text.parse::<GtidSet>().ok().map(Position::Mysql).map(Self::Position),
@@ -36,12 +36,26 @@ impl TargetTxn {
     }
 
     /// Whether a base backup at `position` contains the transaction.
-    pub(super) fn is_in_backup(&self, position: &Position) -> bool {
+    pub(crate) fn is_in_backup(&self, position: &Position) -> bool {
         if let Self::Position(target) = self { has_reached(position, target) } else { self.is_in_archive(position) }
     }
 
+    /// Whether this transaction is known to be `other`, or to come before it.
+    pub(crate) fn is_at_or_before(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Position(this), Self::Position(other)) => match [this, other].map(|gtid| Gtid::parse(&gtid.to_string())) {
+                [Some(Gtid::Mysql { source, number }), Some(Gtid::Mysql { source: same, number: later })] => {
+                    source == same && number <= later
+                }
+                _ => has_reached(other, this),
+            },
+            (Self::Lsn(this), Self::Lsn(other)) => this <= other,
+            _ => false,
+        }
+    }
+
     /// Whether the archive up to `position` contains the transaction.
-    pub(super) fn is_in_archive(&self, position: &Position) -> bool {
+    pub(crate) fn is_in_archive(&self, position: &Position) -> bool {
         match (self, position) {
             (Self::Position(target), position) => position.contains(target),
             (Self::Lsn(target), Position::Postgres(wal)) => wal.lsn >= *target,

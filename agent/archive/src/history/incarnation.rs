@@ -27,7 +27,7 @@ pub struct Incarnation {
 pub struct Overview {
     /// See [`Catalogue::bases`].
     pub bases: Vec<BaseBackup>,
-    /// See [`Catalogue::window`].
+    /// See [`Catalogue::window`]. It leaves out the times that need a transaction that cannot be replayed.
     pub window: Vec<Span>,
     /// The time of the newest archived WAL or binlog.
     pub log_end: Option<Timestamp>,
@@ -47,7 +47,7 @@ impl From<&Catalogue> for Overview {
         let log_end = catalogue.lineage().last().map(|piece| piece.complete);
         Self {
             bases: catalogue.bases().to_vec(),
-            window: catalogue.window(),
+            window: catalogue.replayable_window(),
             log_end,
             log_bytes: catalogue.log_bytes(),
             damage: catalogue.damage.clone(),

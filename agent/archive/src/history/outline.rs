@@ -15,6 +15,7 @@ use crate::error::Error;
 use crate::layout::{BaseId, EpochId, EpochStart, HistoryRecord, Piece, name};
 use crate::selection::HistoryPlan;
 use crate::summary::{self, Block, Source};
+use crate::unreplayable::Unreplayable;
 
 /// The number of blocks at the end of the archive that still grow. One block covers the newest indexes (files with the headers of
 /// consecutive pieces). The other covers the pieces that are not indexed yet.
@@ -36,6 +37,7 @@ pub struct Outline {
     is_summary_outdated: bool,
     /// The base backups that plans must not start from, each with the reason.
     skipped_bases: BTreeMap<BaseId, String>,
+    unreplayable: Vec<Unreplayable>,
     /// The catalog of the pieces in memory. It must not leave the crate, because its restore plans lack all other pieces.
     pub(super) catalogue: Catalogue,
 }
@@ -164,7 +166,7 @@ impl Outline {
         history: &BackupHistory,
         summary: impl Future<Output = Result<Vec<Block>, Error>>,
     ) -> Result<Self, Error> {
-        let (listed, stored) = tokio::try_join!(history.header_sources(), summary)?;
+        let (listed, stored, unreplayable) = tokio::try_join!(history.header_sources(), summary, history.unreplayable())?;
         let (stored_blocks, epochs) = (stored.len(), listed.iter().map(|(epoch, _)| *epoch).collect::<Vec<_>>());
         let mut blocks = summary::blocks(&listed, stored);
         let is_growing = |block: &&Block| block.kept.is_empty() && Some(&block.epoch) == epochs.last();
@@ -194,6 +196,7 @@ impl Outline {
             loaded_headers,
             is_summary_outdated,
             skipped_bases,
+            unreplayable,
             catalogue,
         })
     }
@@ -300,6 +303,7 @@ impl Outline {
         }
         self.catalogue = Catalogue::new(bases, pieces, self.epoch_starts.clone()).with_omitted(omitted).with_damage(damage);
         self.catalogue.unusable.extend(self.skipped_bases.clone());
+        self.catalogue.unreplayable.clone_from(&self.unreplayable);
     }
 }
 

@@ -71,9 +71,9 @@ impl BackupSchedule {
             self.ineffective_backups = 0;
         }
         // Back off while new backups fail to clear `needs_base`.
-        let delay = DISCOVERY_DELAY * 2_i32.pow(self.ineffective_backups.saturating_sub(1).min(7));
+        let delay = self.ineffective_backups.checked_sub(1).map(|repeats| DISCOVERY_DELAY * 2_i32.pow(repeats.min(7)));
         let last = last_taken(&status.bases, now).unwrap_or_default().max(self.succeeded_at);
-        (status.needs_base && now.duration_since(self.succeeded_at) > delay)
+        (status.needs_base && delay.is_none_or(|delay| now.duration_since(self.succeeded_at) > delay))
             || schedule.and_then(|schedule| schedule.next(last)).is_some_and(|next| next <= now)
     }
 }
@@ -124,5 +124,13 @@ mod tests {
             schedule.record_end(succeeded, minute(0));
             assert!(!schedule.is_backing_off(minute(0)) && schedule.is_due(&status_needing_backup(), None, minute(0)));
         }
+    }
+
+    #[test]
+    fn new_gap_soon_after_an_effective_backup_starts_the_next_one_at_once() {
+        let mut schedule = BackupSchedule::default();
+        run(&mut schedule, true, 0);
+        let content = BackupStatus { archives: true, bases: vec![BaseStatus::default()], ..BackupStatus::default() };
+        assert!(!schedule.is_due(&content, None, minute(0)) && schedule.is_due(&status_needing_backup(), None, minute(1)));
     }
 }

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use regent_archive::catalogue::BaseBackup;
-use regent_archive::{Damage, Failure, Overview, Scrub, Task};
+use regent_archive::{Damage, Failure, Overview, Scrub, Task, Unreplayable};
 use regent_core::Reason;
 use regent_core::backup::BaseStatus;
 use regent_node::clock::unix_ms;
@@ -32,6 +32,8 @@ pub(super) struct HistoryContents<'a> {
 pub(super) struct CurrentHistory<'a> {
     /// Why its latest state cannot be restored.
     pub(super) restore_blocker: Option<String>,
+    /// A transaction that cannot be replayed, and that the newest base backup lacks.
+    pub(super) unreplayable: Option<Unreplayable>,
     pub(super) failures: Vec<Failure>,
     pub(super) forks: &'a [String],
 }
@@ -96,13 +98,15 @@ impl Inventory {
         let usable: Vec<BaseBackup> = own.bases.iter().filter(|base| !own.unusable.contains_key(&base.id)).cloned().collect();
         self.windows = without_pending_gaps(recovery_windows(own), own.log_end.map(unix_ms));
         self.gaps = count_gaps(&self.windows, unix_ms(scope.backup.keep.window_start(now)));
-        self.is_continuous =
-            current.restore_blocker.is_none() && own.window.last().is_some_and(|newest| Some(newest.to) >= own.log_end);
+        self.is_continuous = current.restore_blocker.is_none()
+            && current.unreplayable.is_none()
+            && own.window.last().is_some_and(|newest| Some(newest.to) >= own.log_end);
         self.last_scrub_ms = history.scrub.at.map(unix_ms);
         self.problems.extend(problems::fork(&scope.history_id, current.forks).into_iter().chain(problems::damage(&self.damage)));
-        match &current.restore_blocker {
-            Some(refusal) if !Reason::NoBaseBackup.is_in(refusal) => self.problems.push(refusal.clone()),
-            None if !self.is_continuous => self.problems.push(problems::ARCHIVE_GAP.to_owned()),
+        match (&current.restore_blocker, &current.unreplayable) {
+            (Some(refusal), _) if !Reason::NoBaseBackup.is_in(refusal) => self.problems.push(refusal.clone()),
+            (None, Some(record)) => self.problems.push(problems::unreplayable(record)),
+            (None, None) if !self.is_continuous => self.problems.push(problems::ARCHIVE_GAP.to_owned()),
             _ => {}
         }
         self.check_newest_backup(own, usable.last(), scope);

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use regent_archive::layout::split_history_id;
-use regent_archive::{Damage, Failure, Overview};
+use regent_archive::{Damage, Failure, Overview, Unreplayable};
 use regent_core::Reason;
 
 pub(super) const KEY_CHANGED: &str = "the encryption key has changed, and no base backup has the new one yet: \
@@ -27,6 +27,10 @@ pub(super) fn fork(own: &str, open: &[String]) -> Option<String> {
         ),
     };
     Some(Reason::BackupForked.tag(message))
+}
+
+pub(super) fn unreplayable(record: &Unreplayable) -> String {
+    Reason::ArchiveGap.tag(format!("{record}: later writes cannot be restored until the next base backup"))
 }
 
 pub(super) fn damage(open: &[Damage]) -> Option<String> {

@@ -23,8 +23,9 @@ use super::scan::BackupScope;
 
 /// How often the repository's base backups are listed.
 const LIST_INTERVAL: Duration = Duration::from_secs(30);
-/// Shorter interval for a file:// repository, where listing costs nothing.
-const DIR_LIST_INTERVAL: Duration = Duration::from_secs(10);
+/// Shorter interval for a file:// repository, where listing costs nothing. It is longer than a problem must last to be
+/// notified, so that one which the next scan finds repaired is notified too.
+const DIR_LIST_INTERVAL: Duration = Duration::from_secs(12);
 /// Each repository request of a full scan delays the next scan by this much. The total is clamped to `RESCAN_RANGE`.
 const DELAY_PER_REQUEST: Duration = Duration::from_secs(1);
 const RESCAN_RANGE: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(900)];

@@ -3,7 +3,9 @@
 use jiff::Timestamp;
 use regent_archive::catalogue::BaseBackup;
 use regent_archive::retention::{Expired, RetentionPeriods};
-use regent_archive::{BackupHistory, Dumps, Error, Incarnation, Outline, Overview, RecoveryTarget, Repository, Schedule, Scrub};
+use regent_archive::{
+    BackupHistory, Dumps, Error, Incarnation, Outline, Overview, RecoveryTarget, Repository, Schedule, Scrub, Unreplayable,
+};
 use regent_node::config::Backup;
 
 use super::inventory::{CurrentHistory, HistoryContents, Inventory};
@@ -33,6 +35,7 @@ pub(super) struct Scan {
 struct ExpiryPlan {
     history: BackupHistory,
     expired: Expired,
+    unreplayable: Vec<Unreplayable>,
     dumps: Dumps,
     keeps_newest_dump: bool,
 }
@@ -84,7 +87,12 @@ impl BackupScope {
         let (own, others) = tokio::try_join!(ListedHistory::read(self.open_history(&self.history_id)), self.other_histories())?;
         let mut outline = own.read_outline().await?;
         let refusal = Box::pin(outline.check(&RecoveryTarget::Latest, &[])).await?.err().map(|refusal| refusal.why);
-        let current = CurrentHistory { restore_blocker: refusal, failures: own.incarnation.place.failures().await?, forks };
+        let current = CurrentHistory {
+            restore_blocker: refusal,
+            unreplayable: outline.unreplayable_after_newest_base().cloned(),
+            failures: own.incarnation.place.failures().await?,
+            forks,
+        };
         let retention_time = outline.retention_clock(&self.backup.keep, now);
         let owned = || others.iter().filter(|(related, ..)| related.is_owned).map(|(_, listed, _)| listed).chain([&own]);
         // Future-dated backups must not take a weekly or monthly retention slot from the others.
@@ -130,7 +138,13 @@ impl BackupScope {
         keeps_newest_dump: bool,
     ) -> ExpiryPlan {
         let expired = outline.expired(periods, &listed.incarnation.names, id == self.history_id);
-        ExpiryPlan { history: self.open_history(id), expired, dumps: listed.dumps.clone(), keeps_newest_dump }
+        ExpiryPlan {
+            history: self.open_history(id),
+            expired,
+            unreplayable: outline.obsolete_unreplayable(),
+            dumps: listed.dumps.clone(),
+            keeps_newest_dump,
+        }
     }
 
     /// Lists the cluster's histories except the current one. The flag says whether a restore to a time before the current history
@@ -156,8 +170,11 @@ impl Scan {
     /// Deletes expired backups. A failure in one history does not stop the others.
     pub(super) async fn expire(&self, backup: &Backup) -> Result<(), Error> {
         let mut result = Ok(());
-        for ExpiryPlan { history, expired, dumps, keeps_newest_dump } in &self.expiries {
+        for ExpiryPlan { history, expired, unreplayable, dumps, keeps_newest_dump } in &self.expiries {
             result = result.and(history.expire(expired).await);
+            for record in unreplayable {
+                result = result.and(history.forget_unreplayable(record).await);
+            }
             result = result.and(dumps.expire(&backup.keep, &self.dumps, self.retention_time, *keeps_newest_dump).await);
         }
         result

@@ -25,6 +25,7 @@ use super::copy_limits::LimitedHost;
 use super::donor::CopyDonor;
 use super::heartbeat::Heartbeat;
 use super::start_time::manifest_at;
+use crate::copy_start::start_copy;
 use crate::free_space::SpaceBudget;
 use crate::progress::ProgressReport;
 use crate::scratch;
@@ -100,7 +101,7 @@ async fn check_and_upload(
     let engine = server.engine();
     let ops = engine.temporary_server_ops().with_context(|| format!("backups of {} are not supported yet", engine.kind()))?;
     let phase = ProgressReport::new("checking the copy");
-    server.start().await?;
+    start_copy(server, || server.start()).await?;
     ops.detach(SHORT_TIMEOUT).await?;
     let tables = ops.scan_all_tables(LONG_TIMEOUT).await.context("the copy cannot be read")?;
     let status = engine.status(SHORT_TIMEOUT).await?;
@@ -126,7 +127,7 @@ async fn check_and_upload(
     let base = if config.backup.as_ref().is_some_and(|backup| backup.full_every_days.is_some()) {
         let (sink, upload) = history.begin_upload(&config.upload_options()).await?;
         let base = id.get_or_init(|| upload.id().clone());
-        let total = crate::free_space::copy_size(scratch, config.engine).unwrap_or_default();
+        let total = crate::free_space::copy_size(scratch, config.engine)?;
         upload.transfer_tree(sink, scratch, total, on_progress).await?.commit(manifest).await?;
         base
     } else {

@@ -17,6 +17,7 @@ use regent_node::server::temporary::TemporaryServer;
 use super::base::{create_pipe, fetch_copy};
 use super::start_time::manifest_at;
 use crate::command::cancellable;
+use crate::copy_start::start_copy;
 use crate::progress::ProgressReport;
 use crate::scratch;
 use crate::server_cache::with_small_cache;
@@ -39,7 +40,7 @@ pub(super) async fn create(config: &Config, me: MemberId, donor: &Donor, history
 
 async fn start_dump_server(server: &TemporaryServer, config: &Config) -> anyhow::Result<Manifest> {
     let ops = server.engine().temporary_server_ops().context("this engine has no logical dump")?;
-    server.start().await?;
+    start_copy(server, || server.start()).await?;
     ops.detach(STEP_TIMEOUT).await?;
     let status = server.engine().status(STEP_TIMEOUT).await?;
     if config.engine != EngineKind::Postgres {

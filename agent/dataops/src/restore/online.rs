@@ -76,7 +76,7 @@ pub(super) async fn prepare(
     discard(config, me).await?;
     check_space(&budget, plan)?;
     let position = TargetDir::scratch(&ready, budget)
-        .with_events_disabled(args.hold_events)
+        .replacing(me, args.hold_events)
         .restore(config, me, plan, password)
         .await?
         .print_notes();

@@ -4,10 +4,12 @@ mod search;
 
 use std::fmt;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use regent_archive::catalogue::{AmbiguousTime, BaseBackup};
 use regent_archive::restore::estimate;
-use regent_archive::{BackupHistory, HistoryPlan, HistoryRecord, HistorySelector, Plan, RecoveryTarget, Repository};
+use regent_archive::{
+    BackupHistory, HistoryPlan, HistoryRecord, HistorySelector, Plan, RecoveryTarget, Repository, Unreplayable, transaction_name,
+};
 use regent_core::Reason;
 use regent_core::backup::Drill;
 use regent_node::config::Config;
@@ -26,6 +28,10 @@ pub(super) struct RestorePlan {
     /// Warnings about what the plan cannot use: skipped base backups, and WAL or binlog after a gap in the archive.
     pub(super) shortfalls: Vec<String>,
     warnings: Vec<String>,
+    /// The transactions on the way to the target that an earlier replay has failed on.
+    pub(super) unreplayable: Vec<Unreplayable>,
+    /// The transactions that the operator allows to be left out.
+    pub(super) skippable: Vec<String>,
 }
 
 impl RestorePlan {
@@ -36,7 +42,7 @@ impl RestorePlan {
         selector: &HistorySelector,
         request: &SearchRequest,
     ) -> anyhow::Result<Self> {
-        let search::SearchResult { candidate, backups: history, shortfalls, other_damage } =
+        let search::SearchResult { candidate, backups: history, shortfalls, other_damage, unreplayable } =
             Box::pin(search::search(store, cluster, selector, request)).await?;
         let HistoryPlan { founding: record, found, twice: time_ambiguity, .. } = candidate;
         let (recovery_plan, base) = found?;
@@ -52,7 +58,23 @@ impl RestorePlan {
             time_ambiguity,
             shortfalls,
             warnings: Vec::from_iter(other_damage),
+            unreplayable,
+            skippable: Vec::new(),
         })
+    }
+
+    pub(super) fn allow_skips(&mut self, transactions: &[String]) -> anyhow::Result<()> {
+        let names = transactions.iter().map(|text| transaction_name(text, &self.recovery_plan.position));
+        self.skippable = names.collect::<Result<_, _>>().map_err(|error| anyhow!("--skip-transaction: {error}"))?;
+        Ok(())
+    }
+
+    /// Refuses a restore that may meet an unreplayable transaction, unless the operator allows it to be left out.
+    pub(super) fn check_replayable(&self) -> anyhow::Result<()> {
+        match self.unreplayable.iter().find(|record| !self.skippable.contains(&record.transaction)) {
+            Some(record) => bail!(super::unreplayable::refusal(record, self.base.manifest.engine)),
+            None => Ok(()),
+        }
     }
 
     /// Refuses a backup whose parameters keep this member's server from opening it, and adds warnings for other differences.
@@ -69,9 +91,9 @@ impl RestorePlan {
         let applies =
             |last: &Drill| !last.error.is_empty() && last.base == self.base.id.to_string() && last.log_bytes <= self.log_bytes();
         // Ignore a failure caused by a full disk, because it says nothing about the backup. Also ignore one caused by damaged
-        // objects, because planning has just checked for damage again.
-        let is_outdated =
-            |last: &Drill| [Reason::NotEnoughSpace, Reason::BackupDamaged].iter().any(|reason| reason.is_in(&last.error));
+        // objects or by a transaction, because planning has just checked for those again.
+        let checked = [Reason::NotEnoughSpace, Reason::BackupDamaged, Reason::ArchiveGap];
+        let is_outdated = |last: &Drill| checked.iter().any(|reason| reason.is_in(&last.error));
         match self.history.last_drill().await?.filter(applies).filter(|last| !is_outdated(last)) {
             Some(Drill { member, error, .. }) => {
                 bail!("the last restore of this backup failed on {member}: {error}; `regent restore --drill` tries it again")
@@ -108,6 +130,9 @@ impl fmt::Display for RestorePlan {
         }
         for warning in self.shortfalls.iter().chain(&self.warnings) {
             writeln!(f, "  WARNING  {warning}")?;
+        }
+        for record in &self.unreplayable {
+            writeln!(f, "  WARNING  {record}")?;
         }
         write!(f, "  takes    about {} s", estimate(manifest.bytes, log).as_secs())
     }

@@ -8,14 +8,17 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use regent_archive::restore::check_position;
 use regent_archive::{Log, Progress, replay as log_files};
-use regent_core::{EngineKind, Position};
+use regent_core::{EngineKind, MemberId, Position};
 use regent_engine::temporary::Handover;
-use regent_engine::{EngineError, Fault, PasswordReset, Secret, Status, TemporaryOps};
+use regent_engine::{EngineError, FailedTransaction, Fault, PasswordReset, Secret, Status, TemporaryOps};
+use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
-use regent_supervisor::protocol::{Rpc, RpcReply};
 use tokio::time::{Instant, sleep};
 use watch::{ReplayMonitor, ReplayState, STALL_TIMEOUT};
 
+use super::logins;
+use super::unreplayable::ReplayStopped;
+use crate::copy_start::{exit_output, start_copy};
 use crate::progress::ProgressReport;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -40,9 +43,27 @@ pub(super) enum OnInterrupt {
     Resume,
 }
 
+/// One replay of `log` on data at position `base`.
+pub(super) struct Replay<'a> {
+    pub(super) base: &'a Position,
+    pub(super) log: &'a Log,
+    pub(super) on_interrupt: OnInterrupt,
+    /// The password that the application's account gets.
+    pub(super) password: &'a Secret,
+    /// The running member from which the application's accounts then take their current passwords.
+    pub(super) live_member: Option<(&'a Config, MemberId)>,
+    /// PostgreSQL continues on a timeline above this one.
+    pub(super) above_timeline: u32,
+    /// The transactions that are left out if they fail.
+    pub(super) skippable: &'a [String],
+    pub(super) handover: &'a Handover,
+}
+
 /// The outcome of a restore.
 pub(super) struct Restored {
     pub(super) position: Position,
+    /// The transactions that were left out.
+    pub(super) skipped: Vec<FailedTransaction>,
     /// What the operator must know about the data.
     pub(super) notes: Vec<String>,
     pub(super) download: Duration,
@@ -56,97 +77,113 @@ impl Restored {
     }
 }
 
-/// Replays `log` on data at position `base`, and stops the server. The data then has the current passwords and no state of the
-/// cluster that was backed up. PostgreSQL continues on a timeline above `above_timeline`.
-///
-/// # Errors
-/// The replay failed or missed the target. The data is then unusable.
-pub(super) async fn run(
-    server: &TemporaryServer,
-    base: &Position,
-    log: &Log,
-    (password, above_timeline): (&Secret, u32),
-    (mode, handover): (OnInterrupt, &Handover),
-) -> anyhow::Result<Restored> {
-    let target = &log.reaches;
-    let Some(ops) = server.engine().temporary_server_ops() else {
-        bail!("restores of {} are not supported yet", server.engine().kind())
-    };
-    if log.is_coarse {
-        eprintln!("Warning: no commit times were recorded around the target. MariaDB's own timestamps decide, in whole seconds.");
-    }
-    let position = if log.files.is_empty() && !matches!(target, Position::Postgres(_)) {
-        // Nothing to replay: the server starts only to set the passwords.
-        start_server(server, server.engine().password_reset_start(password), mode).await?.position
-    } else {
-        replay_to_target(server, ops, (base, target), password, mode).await?
-    };
-    check_position(target, &position).map_err(|missing| anyhow!("the restore failed: {missing}"))?;
-    let mut end = target.clone();
-    if let Position::Postgres(wal) = &mut end {
-        wal.timeline = wal.timeline.max(above_timeline);
-    }
-    ops.finish_replay(server.host(), &end, FINISH_TIMEOUT).await?;
-    let notes = ops.hand_over(handover, FINISH_TIMEOUT).await?;
-    server.stop().await?;
-    Ok(Restored { position, notes, download: Duration::ZERO })
-}
-
-async fn replay_to_target(
-    server: &TemporaryServer,
-    ops: &dyn TemporaryOps,
-    range: (&Position, &Position),
-    password: &Secret,
-    mode: OnInterrupt,
-) -> anyhow::Result<Position> {
-    let mut attempt = 0;
-    loop {
-        attempt += 1;
-        server.engine().prepare_start(server.host()).await?;
-        let PasswordReset { start, after } = server.engine().password_reset_start(password);
-        let previous = start.clone();
-        let mut start = ops.configure_replay(start, range.1);
-        match (mode, server.engine().kind()) {
-            (OnInterrupt::Resume, EngineKind::Mysql | EngineKind::Mariadb) => start.args.extend(DURABLE_ARGS.map(str::to_owned)),
-            (OnInterrupt::Restart, EngineKind::Mysql) => start.args.push(UNORDERED_COMMITS.to_owned()),
-            _ => {}
-        }
-        let started = start_server(server, PasswordReset { start, after }, mode).await;
-        let result = match started {
-            Ok(_) => await_replay(server, ops, range).await,
-            Err(error) => Err(error),
+impl Replay<'_> {
+    /// Replays the log, and stops the server. The data then has the current passwords and no state of the cluster that was backed
+    /// up.
+    ///
+    /// # Errors
+    /// The replay failed or missed the target. The data is then unusable. [`ReplayStopped`] names the transaction at fault.
+    pub(super) async fn run(&self, server: &TemporaryServer) -> anyhow::Result<Restored> {
+        let (target, mut skipped) = (&self.log.reaches, Vec::new());
+        let Some(ops) = server.engine().temporary_server_ops() else {
+            bail!("restores of {} are not supported yet", server.engine().kind())
         };
-        match result {
-            Ok(position) => return Ok(position),
-            // Retry if the server exited or paused because a parameter is too low for recovery. The engine then raises that
-            // parameter, which shows as a changed start request.
-            Err(error) if attempt < MAX_STARTS && server.engine().password_reset_start(password).start != previous => {
-                tracing::info!(%error, "Restarting the temporary server with the parameters that recovery requires");
-                server.stop().await?;
+        if self.log.is_coarse {
+            eprintln!(
+                "Warning: no commit times were recorded around the target. MariaDB's own timestamps decide, in whole seconds."
+            );
+        }
+        let position = if self.log.files.is_empty() && !matches!(target, Position::Postgres(_)) {
+            // Nothing to replay: the server starts only to set the passwords.
+            self.start_server(server, server.engine().password_reset_start(self.password)).await?.position
+        } else {
+            self.replay_with_skips(server, ops, &mut skipped).await?
+        };
+        check_position(target, &position).map_err(|missing| anyhow!("the restore failed: {missing}"))?;
+        let mut end = target.clone();
+        if let Position::Postgres(wal) = &mut end {
+            wal.timeline = wal.timeline.max(self.above_timeline);
+        }
+        ops.finish_replay(server.host(), &end, FINISH_TIMEOUT).await?;
+        let mut notes = Vec::new();
+        if let Some(member) = self.live_member {
+            notes.extend(logins::carry_over(member, server).await);
+        }
+        notes.extend(ops.hand_over(self.handover, FINISH_TIMEOUT).await?);
+        server.stop().await?;
+        Ok(Restored { position, skipped, notes, download: Duration::ZERO })
+    }
+
+    async fn replay_with_skips(
+        &self,
+        server: &TemporaryServer,
+        ops: &dyn TemporaryOps,
+        skipped: &mut Vec<FailedTransaction>,
+    ) -> anyhow::Result<Position> {
+        let (engine, mut result) = (server.engine().kind(), self.start_and_replay(server, ops).await);
+        loop {
+            let Err(error) = result else { return Ok(result?) };
+            let Some(failed) = failed_transaction(server).await else { return Err(error.into()) };
+            // Each is skipped once, so the loop ends.
+            if engine == EngineKind::Postgres || !self.skippable.contains(&failed.id) || skipped.contains(&failed) {
+                bail!(ReplayStopped { failed, engine, follows_skip: !skipped.is_empty() });
             }
-            Err(error) => return Err(error.into()),
+            ops.skip_transaction(&failed.id, REQUEST_TIMEOUT).await?;
+            println!("WARNING: transaction {} is skipped, and the restored data lack its changes ({}).", failed.id, failed.error);
+            skipped.push(failed);
+            result = await_replay(server, ops, (self.base, &self.log.reaches)).await;
+        }
+    }
+
+    async fn start_and_replay(&self, server: &TemporaryServer, ops: &dyn TemporaryOps) -> Result<Position, EngineError> {
+        let (engine, mut attempt) = (server.engine(), 0);
+        loop {
+            attempt += 1;
+            engine.prepare_start(server.host()).await?;
+            let previous = engine.start_request();
+            let PasswordReset { start, after } = engine.password_reset_start(self.password);
+            let mut start = ops.configure_replay(start, &self.log.reaches);
+            match (self.on_interrupt, engine.kind()) {
+                (OnInterrupt::Resume, EngineKind::Mysql | EngineKind::Mariadb) => {
+                    start.args.extend(DURABLE_ARGS.map(str::to_owned))
+                }
+                // To go on after a skip, the applier must have stopped without gaps.
+                (OnInterrupt::Restart, EngineKind::Mysql) if self.skippable.is_empty() => {
+                    start.args.push(UNORDERED_COMMITS.to_owned())
+                }
+                _ => {}
+            }
+            let result = match self.start_server(server, PasswordReset { start, after }).await {
+                Ok(_) => await_replay(server, ops, (self.base, &self.log.reaches)).await,
+                Err(error) => Err(error),
+            };
+            match result {
+                // Retry if the server exited or paused because a parameter is too low for recovery. The engine then raises that
+                // parameter, which shows as a changed start request.
+                Err(error) if attempt < MAX_STARTS && engine.start_request() != previous => {
+                    tracing::info!(%error, "Restarting the temporary server with the parameters that recovery requires");
+                    server.stop().await?;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn start_server(&self, server: &TemporaryServer, reset: PasswordReset) -> Result<Status, EngineError> {
+        let start = || server.start_with_password_reset(reset.clone());
+        match self.on_interrupt {
+            OnInterrupt::Restart => start_copy(server, start).await,
+            OnInterrupt::Resume => start().await,
         }
     }
 }
 
-/// Starts the server. A streamed backup of a MariaDB replica may hold transactions that parallel appliers had prepared, which
-/// prevent a start (MDEV-36025). Those transactions come after the backup's position, so roll them back and retry. Users' XA
-/// transactions stay.
-async fn start_server(server: &TemporaryServer, reset: PasswordReset, mode: OnInterrupt) -> Result<Status, EngineError> {
-    const OPTION: &str = "--tc-heuristic-recover";
-    let started = server.start_with_password_reset(reset.clone()).await;
-    if started.is_err()
-        && (mode, server.engine().kind()) == (OnInterrupt::Restart, EngineKind::Mariadb)
-        && let Ok(RpcReply::Hello(hello)) = server.host().call_supervisor(Rpc::hello(), REQUEST_TIMEOUT).await
-        && hello.last_exit.is_some_and(|exit| exit.tail.contains(OPTION))
-    {
-        eprintln!("Rolling back transactions that the replica had not committed at the end of the backup.");
-        let mut rollback = reset.clone();
-        rollback.start.args.push(format!("{OPTION}=ROLLBACK"));
-        let _always_exits = server.start_with_password_reset(rollback).await;
-        return server.start_with_password_reset(reset).await;
+/// The transaction at which a failed replay has stopped, if the transaction is at fault.
+async fn failed_transaction(server: &TemporaryServer) -> Option<FailedTransaction> {
+    match server.engine().binlog_replication() {
+        Some(binlog) => binlog.failed_transaction(REQUEST_TIMEOUT).await.ok().flatten(),
+        None => FailedTransaction::from_postgres_output(&exit_output(server).await),
     }
-    started
 }
 
 /// Waits until the server has applied everything.
@@ -184,8 +221,8 @@ async fn await_replay(
     }
 }
 
-/// Moves the files of `log` into `data`. Returns which scheduled events the binlog enables or disables. [`run`] applies those
-/// states after the replay.
+/// Moves the files of `log` into `data`. Returns which scheduled events the binlog enables or disables. [`Replay::run`]
+/// applies those states after the replay.
 pub(super) async fn install_log(log: &Log, data: &std::path::Path) -> anyhow::Result<Handover> {
     let (data, log) = (data.to_owned(), log.clone());
     let installed = tokio::task::spawn_blocking(move || {

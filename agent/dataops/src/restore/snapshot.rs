@@ -160,8 +160,7 @@ async fn bootstrap(args: &Args) -> anyhow::Result<()> {
         ))
     );
     // Reserve half of the free space for the WAL or binlog, which is not downloaded yet.
-    let (bytes, spare_bytes) =
-        (copy_size(data, config.engine).unwrap_or_default(), SpaceBudget::of(data, &[])?.remaining_after(0) / 2);
+    let (bytes, spare_bytes) = (copy_size(data, config.engine)?, SpaceBudget::of(data, &[])?.remaining_after(0) / 2);
     let config = ReplaySizing { has_live_server: false, bytes, spare_bytes }.configure(&config);
     let server = TemporaryServer::open(&config, me, data, "v").await.context("cannot start a server on the volume")?;
     let position = recover(args, &config, &server, journal, &app_password(&config, me)?).await?;
@@ -198,7 +197,7 @@ async fn recover(
         let notes = copy.ops.hand_over(&Handover::default(), LONG_TIMEOUT).await?;
         server.stop().await?;
         log_files::remove_identity(data)?;
-        return Ok(Restored { position: copy.position, notes, download: Duration::ZERO }.print_notes());
+        return Ok(Restored { position: copy.position, skipped: Vec::new(), notes, download: Duration::ZERO }.print_notes());
     };
     server.stop().await?;
     let store = Repository::open(&args.store.settings(config)?)?;
@@ -220,8 +219,17 @@ async fn recover(
     report.done(&format!("files: {}", log.files.len()));
     journal.set_target_position(&config.directory, &log.reaches)?;
     let handover = replay::install_log(&log, data).await?;
-    let position =
-        replay::run(server, &copy.position, &log, (password, 0), (OnInterrupt::Resume, &handover)).await?.print_notes();
+    let replay = replay::Replay {
+        base: &copy.position,
+        log: &log,
+        on_interrupt: OnInterrupt::Resume,
+        password,
+        live_member: None,
+        above_timeline: 0,
+        skippable: &[],
+        handover: &handover,
+    };
+    let position = replay.run(server).await?.print_notes();
     remove(&dir)?;
     Ok(position)
 }

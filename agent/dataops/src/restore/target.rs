@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use regent_archive::{Damage, Log};
+use regent_archive::{Damage, Log, Unreplayable};
 use regent_core::versions::Version;
 use regent_core::{EngineKind, MemberId, Reason};
 use regent_engine::Secret;
@@ -16,9 +16,10 @@ use regent_sys::file::with_suffix;
 use regent_sys::fs;
 
 use super::plan::RestorePlan;
-use super::replay::{self, OnInterrupt, Restored};
+use super::replay::{self, OnInterrupt, Replay, Restored};
 use super::rollback::{RollbackData, remove};
 use super::tablespace_mapping::Mapping;
+use super::unreplayable::ReplayStopped;
 use super::{Args, drill, rollback, tablespace_mapping};
 use crate::backup::stream::fixups;
 use crate::free_space::SpaceBudget;
@@ -39,6 +40,8 @@ pub(super) struct TargetDir {
     rollback: Option<RollbackData>,
     /// Set if a live database runs alongside the restore.
     budget: Option<SpaceBudget>,
+    /// Set if the restored data will replace those of this running member.
+    replaces: Option<MemberId>,
     disable_events: bool,
     tablespace_mappings: Vec<Mapping>,
 }
@@ -88,6 +91,7 @@ pub(super) async fn check(config: &Config, plan: &RestorePlan, args: &Args) -> a
         data_dir: data,
         rollback: rollback_data,
         budget: None,
+        replaces: None,
         disable_events: hold_events,
         tablespace_mappings: mappings,
     })
@@ -105,13 +109,14 @@ impl TargetDir {
             log_dir: with_suffix(data, ".log"),
             rollback: None,
             budget: Some(budget),
+            replaces: None,
             disable_events: false,
             tablespace_mappings: Vec::new(),
         }
     }
 
-    pub(super) fn with_events_disabled(self, disable_events: bool) -> Self {
-        Self { disable_events, ..self }
+    pub(super) fn replacing(self, me: MemberId, disable_events: bool) -> Self {
+        Self { replaces: Some(me), disable_events, ..self }
     }
 
     /// Restores the backup, and leaves the server stopped. After a failure the data directory is empty.
@@ -185,14 +190,22 @@ impl TargetDir {
             invalid_in_base: Some(plan.base.manifest.invalid_databases.clone()),
             ..handover
         };
-        let replayed = replay::run(
-            server,
-            &plan.recovery_plan.position,
-            &log,
-            (password, plan.max_reserved_timeline),
-            (OnInterrupt::Restart, &handover),
-        );
-        let mut restored = record_error(config, plan, started, self.guard_free_space(Box::pin(replayed)).await).await?;
+        let replay = Replay {
+            base: &plan.recovery_plan.position,
+            log: &log,
+            on_interrupt: OnInterrupt::Restart,
+            password,
+            live_member: self.replaces.map(|me| (config, me)),
+            above_timeline: plan.max_reserved_timeline,
+            skippable: &plan.skippable,
+            handover: &handover,
+        };
+        let mut restored = record_error(config, plan, started, self.guard_free_space(Box::pin(replay.run(server))).await).await?;
+        for replayed in plan.unreplayable.iter().filter(|record| restored.skipped.is_empty() && record.is_in(&restored.position))
+        {
+            // This may fail, because access may be read-only.
+            let _disproved = plan.history.forget_unreplayable(replayed).await;
+        }
         restored.notes.extend(tablespace_mapping::apply(config, &self.data_dir, &self.tablespace_mappings)?);
         Ok(Restored { download, ..restored })
     }
@@ -236,6 +249,13 @@ impl TargetDir {
 /// Records a failure in the repository, so that the backup no longer counts as restorable.
 async fn record_error<T>(config: &Config, plan: &RestorePlan, started: Instant, result: anyhow::Result<T>) -> anyhow::Result<T> {
     let Err(error) = &result else { return result };
+    if let Some(ReplayStopped { failed, follows_skip, .. }) = error.downcast_ref() {
+        let record = Unreplayable::new(failed.id.clone(), config.member.name.clone(), failed.error.clone());
+        if !follows_skip && let Err(error) = plan.history.record_unreplayable(&record).await {
+            tracing::warn!(%error, "The backup status will not show this transaction");
+        }
+        return result;
+    }
     match damage_in(error).filter(Damage::is_data) {
         // The restore continues with another backup. Recording may fail, because access may be read-only.
         Some(damage) => _ = plan.history.record_damage(&damage).await,

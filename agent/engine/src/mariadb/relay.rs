@@ -19,6 +19,7 @@ use super::launch::PARALLEL_APPLY;
 use super::memory_tables;
 use super::state::{AppliedGtids, ServerState, has_reached, sequence_per_domain};
 use crate::error::{EngineError, Fault};
+use crate::failed_transaction::FailedTransaction;
 use crate::mysql_family::session::{Call, Row, Session, literal};
 
 /// Timeout for statements that wait only for the server itself.
@@ -27,6 +28,7 @@ pub(super) const SQL_TIMEOUT: Duration = Duration::from_secs(10);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this many consecutive unreadable or empty files, the relay logs count as unreadable.
 const MAX_TORN_FILES: u32 = 3;
+const FILES_TO_NEXT_TRANSACTION: usize = 8;
 /// Events read at a time.
 const PAGE_SIZE: usize = 20_000;
 
@@ -100,6 +102,29 @@ async fn wait_until_applied(sql: &mut Session, call: &Call, target: &str) -> Res
             return Err(call.error(Fault::Timeout, format!("the relay logs are applied only up to {}", state.slave_pos)));
         }
     }
+}
+
+/// See [`crate::traits::BinlogReplication::failed_transaction`]. The server does not name it. It is the first that is not
+/// applied, because transactions commit in order.
+pub(super) async fn failed_transaction(sql: &mut Session, call: &Call) -> Result<Option<FailedTransaction>, EngineError> {
+    let state = ServerState::read(sql, call).await?;
+    let stopped =
+        state.channel.as_ref().filter(|channel| !channel.applying && FailedTransaction::can_cause(channel.applier_errno));
+    let Some(channel) = stopped else { return Ok(None) };
+    let (applied, mut offset) = (state.applied()?, channel.relay_offset);
+    let first = channel.relay_log.rsplit('/').next().map(str::to_owned);
+    // The applier's position may be at the end of a file, and the next files may hold only headers.
+    for file in std::iter::successors(first, |file| next_file(file)).take(FILES_TO_NEXT_TRANSACTION) {
+        let from = std::mem::take(&mut offset);
+        let events = sql.rows(call, &format!("SHOW RELAYLOG EVENTS IN {} FROM {from} LIMIT 100", literal(&file))).await?;
+        let starts = events.iter().filter(|event| event.text("Event_type") == "Gtid");
+        if let Some(group) =
+            starts.filter_map(|event| EventGroup::parse(event.text("Info"))).find(|group| !applied.contains(&group.gtid))
+        {
+            return Ok(Some(FailedTransaction::new(&group.gtid, &channel.error())));
+        }
+    }
+    Ok(None)
 }
 
 fn next_file(file: &str) -> Option<String> {

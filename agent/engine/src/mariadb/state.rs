@@ -81,6 +81,8 @@ pub(super) struct Channel {
     pub(super) source_position: String,
     /// The relay log that the applier reads.
     pub(super) relay_log: String,
+    /// The applier's offset in it.
+    pub(super) relay_offset: u64,
     pub(super) received_heartbeats: u64,
     pub(super) behind_seconds: Option<u64>,
     pub(super) delay_seconds: u64,
@@ -206,6 +208,7 @@ impl Channel {
             tls: (row.flag("Master_SSL_Allowed"), text("Master_SSL_CA_File"), row.flag("Master_SSL_Verify_Server_Cert")),
             receiver_state: text("Slave_IO_Running"),
             applying: row.flag("Slave_SQL_Running"),
+            relay_offset: row.number("Relay_Log_Pos").unwrap_or(0),
             receiver_errno: row.number("Last_IO_Errno").unwrap_or(0),
             receiver_error: text("Last_IO_Error"),
             applier_errno: row.number("Last_SQL_Errno").unwrap_or(0),

@@ -10,7 +10,7 @@ use regent_core::{EngineKind, Position};
 use regent_supervisor::protocol::Start;
 
 use super::relay::{self, SQL_TIMEOUT};
-use super::state::ServerState;
+use super::state::{ServerState, parse_gtids};
 use super::{Mariadb, copy};
 use crate::error::EngineError;
 use crate::host::Host;
@@ -68,8 +68,18 @@ impl TemporaryOps for Mariadb {
             // tables' DDL too.
             sql.run(&call.within(SQL_TIMEOUT), "SET GLOBAL slave_exec_mode = IDEMPOTENT").await?;
         }
-        sql.run(&call.within(SQL_TIMEOUT), ATTACH_RELAY_LOGS).await?;
+        // After a skipped transaction the relay logs are attached already, and the first ones are purged.
+        if state.channel.is_none_or(|channel| channel.applier_errno == 0) {
+            sql.run(&call.within(SQL_TIMEOUT), ATTACH_RELAY_LOGS).await?;
+        }
         relay::replay(&mut sql, &call).await
+    }
+
+    async fn skip_transaction(&self, gtid: &str, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("skip a transaction", deadline);
+        let mut sql = self.control(&call).await?;
+        let position = parse_gtids(&format!("{},{gtid}", ServerState::read(&mut sql, &call).await?.newest_gtids()?))?;
+        Ok(sql.run(&call, &format!("STOP SLAVE; SET GLOBAL gtid_slave_pos = {}", literal(&position.newest_per_domain()))).await?)
     }
 
     async fn replay_progress(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {

@@ -10,7 +10,9 @@ use super::Mariadb;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Call, Row, Session, literal};
 use crate::user_accounts;
-use crate::user_accounts::{ACTION, Login, NewPassword, UserAccounts, native_hash, old_password_valid_error, refused};
+use crate::user_accounts::{
+    ACTION, COPY_ACTION, Login, NewPassword, StoredPasswords, UserAccounts, native_hash, old_password_valid_error, refused,
+};
 
 /// A key in the account's `Priv` JSON: `{"hash": …, "until": Unix seconds}`. The server preserves unknown keys.
 const OLD_PASSWORD_KEY: &str = "regent_old_password";
@@ -33,6 +35,25 @@ fn account_columns() -> String {
 
 #[async_trait]
 impl UserAccounts for Mariadb {
+    async fn export_passwords(&self, account: &str, deadline: Duration) -> Result<StoredPasswords, EngineError> {
+        let call = Call::new(COPY_ACTION, deadline);
+        // As a merge patch, a missing key removes that of the restored account.
+        let keys = ["plugin", "authentication_string", "auth_or", "password_last_changed", OLD_PASSWORD_KEY];
+        let patch = keys.map(|key| format!("'{key}', JSON_EXTRACT(Priv, '$.{key}')")).join(", ");
+        let sql = format!(
+            "SELECT User AS name, Host AS host, JSON_OBJECT({patch}) AS patch FROM mysql.global_priv WHERE User = {}",
+            literal(account)
+        );
+        let rows = self.monitor.lock(&call).await?.rows(&call, &sql).await?;
+        let update = |row: &Row| update_sql(row, &format!("JSON_MERGE_PATCH(Priv, {})", literal(row.text("patch"))));
+        Ok(StoredPasswords::new(account, rows.iter().map(update)))
+    }
+
+    async fn import_passwords(&self, passwords: &StoredPasswords, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new(COPY_ACTION, deadline);
+        Ok(self.control(&call).await?.run(&call, &format!("{}DO 0", passwords.sql)).await?)
+    }
+
     async fn renew_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {
         let call = Call::new(ACTION, deadline);
         let filter = format!("User = {} AND JSON_VALUE(Priv, '$.is_role') IS NULL", literal(&request.account));

@@ -7,6 +7,7 @@ use super::binlog_position::{self, BinlogPosition};
 use super::by_position;
 use crate::error::{EngineError, Fault};
 use crate::error_text::without_values;
+use crate::failed_transaction::FailedTransaction;
 use crate::mysql_family::session::{Call, DIVERGENCE_ERRORS, Row, Session};
 use crate::types::{ReceiverStatus, Status};
 
@@ -292,6 +293,20 @@ impl Channel {
             diverged: self.diverged(),
         }
     }
+}
+
+/// See [`crate::traits::BinlogReplication::failed_transaction`]. Of several failed workers, the oldest transaction counts.
+pub(super) async fn failed_transaction(session: &mut Session, call: &Call) -> Result<Option<FailedTransaction>, EngineError> {
+    let sql = "SELECT APPLYING_TRANSACTION AS gtid, LAST_ERROR_NUMBER AS number, LAST_ERROR_MESSAGE AS message \
+         FROM performance_schema.replication_applier_status_by_worker \
+         WHERE CHANNEL_NAME = '' AND APPLYING_TRANSACTION LIKE '%:%' ORDER BY APPLYING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP";
+    let workers = session.rows(call, sql).await?;
+    Ok(workers.iter().find(|worker| FailedTransaction::can_cause(worker.number("number").unwrap_or(0))).map(|worker| {
+        // The message begins with the worker and the GTID.
+        let message = worker.text("message");
+        let cause = message.split_once("; ").filter(|_| message.starts_with("Worker ")).map_or(message, |(_, cause)| cause);
+        FailedTransaction::new(worker.text("gtid"), cause)
+    }))
 }
 
 /// Parses a GTID set in the server's format.

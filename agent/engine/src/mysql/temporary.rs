@@ -13,7 +13,7 @@ use super::Mysql;
 use super::state::State;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::mysql_family::session::Call;
+use crate::mysql_family::session::{Call, literal};
 use crate::mysql_family::temporary;
 use crate::temporary::{Handover, ReplayProgress, TemporaryOps};
 use crate::types::Donor;
@@ -64,7 +64,23 @@ impl TemporaryOps for Mysql {
 
     async fn begin(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("begin to apply the binlog", deadline);
-        Ok(self.unlogged.lock(&call).await?.run(&call, START_REPLAY).await?)
+        let mut session = self.unlogged.lock(&call).await?;
+        // After a skipped transaction the applier runs already, and has purged the first relay logs.
+        if State::read(&mut session, &call)
+            .await?
+            .channel
+            .is_some_and(|channel| channel.applier_on || channel.applier_error.0 != 0)
+        {
+            return Ok(());
+        }
+        Ok(session.run(&call, START_REPLAY).await?)
+    }
+
+    async fn skip_transaction(&self, gtid: &str, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("skip a transaction", deadline);
+        let empty = format!("SET gtid_next = {}; BEGIN; COMMIT; SET gtid_next = 'AUTOMATIC'", literal(gtid));
+        let sql = format!("STOP REPLICA; {ENABLE_WRITES}; {empty}; SET GLOBAL super_read_only = ON; START REPLICA SQL_THREAD");
+        Ok(self.marker.lock(&call).await?.run(&call, &sql).await?)
     }
 
     async fn replay_progress(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {

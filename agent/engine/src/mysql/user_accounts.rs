@@ -8,7 +8,9 @@ use super::{Mysql, hash};
 use crate::error::EngineError;
 use crate::mysql_family::session::{Call, Row, literal};
 use crate::user_accounts;
-use crate::user_accounts::{ACTION, Login, NewPassword, UserAccounts, native_hash, old_password_valid_error, refused};
+use crate::user_accounts::{
+    ACTION, COPY_ACTION, Login, NewPassword, StoredPasswords, UserAccounts, native_hash, old_password_valid_error, refused,
+};
 
 /// The account attribute with the old password's expiry, in Unix seconds.
 const EXPIRY_KEY: &str = "regent_old_password_until";
@@ -29,6 +31,33 @@ fn account_columns() -> String {
 
 #[async_trait]
 impl UserAccounts for Mysql {
+    async fn export_passwords(&self, account: &str, deadline: Duration) -> Result<StoredPasswords, EngineError> {
+        let (call, user) = (Call::new(COPY_ACTION, deadline), literal(account));
+        // As a merge patch, a missing old password or expiry removes that of the restored account.
+        let sql = format!(
+            "SELECT host, plugin, HEX(authentication_string) AS hashed, JSON_OBJECT('additional_password', \
+             user_attributes -> '$.additional_password', 'metadata', JSON_OBJECT('{EXPIRY_KEY}', \
+             user_attributes -> '$.metadata.{EXPIRY_KEY}')) AS patch FROM mysql.user WHERE user = {user}"
+        );
+        let rows = self.unlogged.lock(&call).await?.rows(&call, &sql).await?;
+        Ok(StoredPasswords::new(
+            account,
+            rows.iter().map(|row| {
+                let [host, plugin, hashed, patch] = ["host", "plugin", "hashed", "patch"].map(|column| literal(row.text(column)));
+                format!(
+                    "UPDATE mysql.user SET plugin = {plugin}, authentication_string = UNHEX({hashed}), user_attributes = \
+                 JSON_MERGE_PATCH(COALESCE(user_attributes, '{{}}'), {patch}) WHERE user = {user} AND host = {host}"
+                )
+            }),
+        ))
+    }
+
+    async fn import_passwords(&self, passwords: &StoredPasswords, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new(COPY_ACTION, deadline);
+        let sql = format!("SET GLOBAL read_only = OFF; {}SET GLOBAL super_read_only = ON", passwords.sql);
+        Ok(self.unlogged.lock(&call).await?.run(&call, &sql).await?)
+    }
+
     async fn renew_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {
         let call = Call::new(ACTION, deadline);
         self.require_acks(&call).await?;

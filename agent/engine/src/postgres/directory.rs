@@ -6,6 +6,7 @@ use std::time::Duration;
 use regent_core::position::{Lsn, WalPosition};
 use regent_core::{MemberId, Position};
 use regent_supervisor::protocol::{FileContent, Hello, Job, Rpc, RpcReply, StopMode, Tool};
+use tokio::time::{Instant, sleep};
 
 use super::copy_slot::{CLONE_SLOT_SUFFIX, drop_slots, explain_abort};
 use super::copy_watch::{CopyTool, run_monitored};
@@ -29,6 +30,10 @@ pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// For connecting to a donor, and for short queries.
 const DONOR_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a base backup waits for the primary to enable this member's role.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(30);
+const ADMISSION_POLL: Duration = Duration::from_millis(500);
 /// Generous, because a donor stats every file to compute its size. After a timeout, the next attempt finds the file metadata
 /// cached.
 const SIZE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -220,7 +225,7 @@ impl Postgres {
         let primary = Target::to_member(&self.config, Some(donor.member), &donor.host, donor.port);
         let (total, bytes) = match (purpose, donor.bytes) {
             // A temporary server needs space for the total, because tablespaces are copied into its data directory.
-            (CopyPurpose::Temporary, _) => donor_sizes(&primary).await.map(|(total, _)| (total, total))?,
+            (CopyPurpose::Temporary, _) => donor_sizes_once_admitted(&primary).await.map(|(total, _)| (total, total))?,
             (_, Some(bytes)) => (bytes, bytes),
             (_, None) => donor_sizes(&primary).await?,
         };
@@ -407,6 +412,17 @@ async fn exit_reason(host: &dyn Host) -> String {
     let Ok(RpcReply::Hello(Hello { last_exit: Some(exit), .. })) = hello else { return "see the server log".to_owned() };
     let reason = exit.tail.lines().find(|line| line.contains("could not bind") || line.contains("FATAL: "));
     reason.map_or_else(|| last_lines(&exit.tail, 1), str::to_owned)
+}
+
+/// A replica that was just cloned may begin a base backup a moment before the primary enables its role again.
+async fn donor_sizes_once_admitted(donor: &Target) -> Result<(u64, u64), EngineError> {
+    let deadline = Instant::now() + ADMISSION_TIMEOUT;
+    loop {
+        match donor_sizes(donor).await {
+            Err(error) if error.fault == Fault::Refused && Instant::now() < deadline => sleep(ADMISSION_POLL).await,
+            sizes => return sizes,
+        }
+    }
 }
 
 /// The donor's size in bytes: the total, and the part on the data volume, which excludes external tablespaces.

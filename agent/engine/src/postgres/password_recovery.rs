@@ -41,6 +41,13 @@ impl Postgres {
         }
     }
 
+    /// A note for each second role that has no password after a reset, because an application may still log in as that role.
+    pub(super) async fn review_second_roles(&self, session: &mut SessionGuard<'_>) -> Result<Vec<String>, EngineError> {
+        let sql = format!("{ALTERNATE_ROLES} AND (SELECT rolpassword IS NULL FROM pg_authid WHERE oid = r.oid)");
+        let note = |second: &str| format!("role {second} has no password: log in as {}", second.trim_end_matches("_2"));
+        Ok(session.rows(&sql).await?.iter().map(|row| note(row.text("name"))).collect())
+    }
+
     async fn write_passwords(&self, session: &mut SessionGuard<'_>, generated: &Secret) -> Result<(), EngineError> {
         let config = &self.config;
         let mut accounts = vec![("regent".to_owned(), &config.admin_password)];

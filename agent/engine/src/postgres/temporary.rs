@@ -148,6 +148,7 @@ impl TemporaryOps for Postgres {
     async fn hand_over(&self, handover: &Handover, deadline: Duration) -> Result<Vec<String>, EngineError> {
         let call = Call::new("examine the restored data", deadline);
         let mut notes = undo_unfinished_drops(&mut self.control.lock(call).await?, handover).await?;
+        notes.extend(self.review_second_roles(&mut self.control.lock(call).await?).await?);
         for database in self.databases(call).await? {
             let target = self.control.target().clone().in_database(&database).with_setting("session_replication_role", "replica");
             let mut session = target.connect(call).await?;

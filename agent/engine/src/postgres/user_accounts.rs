@@ -13,7 +13,9 @@ use super::Postgres;
 use super::session::{Call, Row, SessionGuard, identifier, literal};
 use crate::error::EngineError;
 use crate::user_accounts;
-use crate::user_accounts::{ACTION, Login, NewPassword, UserAccounts, old_password_valid_error, refused};
+use crate::user_accounts::{
+    ACTION, COPY_ACTION, Login, NewPassword, StoredPasswords, UserAccounts, old_password_valid_error, refused,
+};
 
 const SECOND_ROLE_SUFFIX: &str = "_2";
 /// For each major version, the first release in which a role's `role` setting lasts for the whole session.
@@ -94,6 +96,38 @@ impl UserAccounts for Postgres {
         // Turn off `pg_stat_statements` tracking, which would expose the password to anyone who can read that view.
         session.run(&format!("BEGIN; SET LOCAL pg_stat_statements.track = 'none'; {sql} COMMIT")).await?;
         Ok(login)
+    }
+
+    async fn export_passwords(&self, account: &str, deadline: Duration) -> Result<StoredPasswords, EngineError> {
+        let mut session = self.status.lock(Call::new(COPY_ACTION, deadline)).await?;
+        let second = format!("{account}{SECOND_ROLE_SUFFIX}");
+        let has_second_role = base_role(&mut session, &second).await? == account;
+        let sql = format!(
+            "SELECT format('ALTER ROLE %I %s PASSWORD %L VALID UNTIL %L', rolname, CASE WHEN rolcanlogin THEN 'LOGIN' \
+             ELSE 'NOLOGIN' END, rolpassword, coalesce(rolvaliduntil, 'infinity')) AS statement FROM pg_authid \
+             WHERE rolname = {} OR ({has_second_role} AND rolname = {})",
+            literal(account),
+            literal(&second)
+        );
+        let rows = session.rows(&sql).await?;
+        Ok(StoredPasswords {
+            has_second_role,
+            ..StoredPasswords::new(account, rows.iter().map(|row| row.text("statement").to_owned()))
+        })
+    }
+
+    async fn import_passwords(&self, passwords: &StoredPasswords, deadline: Duration) -> Result<(), EngineError> {
+        let mut session = self.control.lock(Call::new(COPY_ACTION, deadline)).await?;
+        let (first, second) = (&passwords.account, format!("{}{SECOND_ROLE_SUFFIX}", passwords.account));
+        let rows = session.rows(&roles_sql(first, &second, 0)).await?;
+        if !rows.iter().any(|row| row.text("name") == first) {
+            return Ok(());
+        }
+        if passwords.has_second_role && rows.iter().any(|row| row.text("name") == second && !row.flag("acts")) {
+            return Err(refused(format!("the restored data have another role named {second}")));
+        }
+        let mirror = if passwords.has_second_role { mirror_role_sql(&rows, first, &second) } else { String::new() };
+        session.run(&format!("BEGIN; SET LOCAL pg_stat_statements.track = 'none'; {mirror} {} COMMIT", passwords.sql)).await
     }
 }
 

@@ -112,6 +112,22 @@ pub trait BinlogReplication: Send + Sync {
         None
     }
 
+    /// The transaction that has stopped the applier. `None` if the applier runs, or if the server itself was at fault.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`].
+    async fn failed_transaction(&self, _deadline: Duration) -> Result<Option<crate::FailedTransaction>, EngineError> {
+        Ok(None)
+    }
+
+    /// The transactions that this server has, but its binlogs do not: they came with a clone, or were purged or reset.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`].
+    async fn binlog_start(&self, _deadline: Duration) -> Result<Option<Position>, EngineError> {
+        Ok(None)
+    }
+
     /// Makes connection slots available on this primary for `replicas` disconnected replicas, because clients may have taken them
     /// all. 0 restores the user's connection limit.
     ///

@@ -59,7 +59,8 @@ impl RestoreRequest {
         let backup = self.options.backup.as_ref().map(|backup| format!("--backup={backup}"));
         let flags = [(self.options.hold_events, "--hold-events"), (self.dry_run, "--dry-run")];
         let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
-        [target].into_iter().chain(history).chain(backup).chain(system).chain(flags).collect()
+        let skips = self.options.skip_transactions.iter().map(|transaction| format!("--skip-transaction={transaction}"));
+        [target].into_iter().chain(history).chain(backup).chain(skips).chain(system).chain(flags).collect()
     }
 
     /// Submits the request to the archiver. Blocking I/O.

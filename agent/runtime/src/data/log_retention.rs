@@ -4,12 +4,16 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use regent_archive::{Agent, has_reached};
+use regent_core::Position;
 use regent_core::backup::BackupStatus;
-use regent_engine::ArchivedLog;
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{ArchivedLog, EngineError};
 use regent_node::clock;
 use regent_node::state::backup_status;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use crate::server::errant;
 use crate::server::probes::Prober;
 use crate::shared::Shared;
 use crate::tick;
@@ -17,6 +21,10 @@ use crate::tick;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
+/// For each query of a switchover check.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+/// An archive that is this far behind will not catch up in a moment.
+const STUCK_AGE: Duration = Duration::from_secs(60);
 /// An archiver that has not reported for this long is considered gone.
 const ARCHIVER_EXPIRY_MS: u64 = 24 * 3600 * 1000;
 
@@ -61,8 +69,36 @@ impl Prober {
     }
 }
 
+/// Whether the promotion of this replica, which is at `own`, would leave a gap in the binlog archive that
+/// a short wait avoids. A new primary archives from its own binlog, which begins at its last clone or reset.
+pub(crate) async fn would_break_archive(
+    shared: &Shared,
+    engine: &dyn DatabaseEngine,
+    own: &Position,
+) -> Result<bool, EngineError> {
+    let Some(binlog) = engine.binlog_replication() else { return Ok(false) };
+    // An archive that is stuck must not hold up a switchover. The gap is then reported, and a base backup ends it.
+    let Some(archived) = read_archive_progress(shared).await.filter(|archived| archived.age < STUCK_AGE) else {
+        return Ok(false);
+    };
+    if errant::needs_binlog_reset(shared, own) {
+        return Ok(true);
+    }
+    let Some(start) = binlog.binlog_start(QUERY_TIMEOUT).await? else { return Ok(false) };
+    Ok(!has_reached(&archived.position, &start) && !primary_has_archived(shared, &start).await)
+}
+
+/// Asks the primary's agent, because a replica's archiver learns of the progress only every few seconds.
+async fn primary_has_archived(shared: &Shared, position: &Position) -> bool {
+    let state = shared.state();
+    let primary = state.primary.as_ref().and_then(|primary| state.members.get(&primary.member));
+    let Some(Ok(agent)) = primary.map(|primary| Agent::at(&primary.api_address)) else { return false };
+    let Ok(Ok(status)) = timeout(QUERY_TIMEOUT, agent.backups()).await else { return false };
+    status.stored.is_some_and(|stored| has_reached(&stored, position))
+}
+
 /// How far the archive reaches, as this member's archiver has last reported it.
-pub(crate) async fn read_archive_progress(shared: &Shared) -> Option<ArchivedLog> {
+async fn read_archive_progress(shared: &Shared) -> Option<ArchivedLog> {
     let exchange = shared.exchange_dir.clone();
     let status = tokio::task::spawn_blocking(move || backup_status::read(&exchange)).await.ok().flatten();
     let free_space = shared.volume.borrow().map(|volume| volume.free_bytes);

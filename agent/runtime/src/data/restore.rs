@@ -134,8 +134,8 @@ pub(crate) async fn start(
         && (is_done_or_undo || matches!(target, RestoreAction::Upgrade(_)))
     {
         return Err(ActError::Invalid(
-            "--done, --undo and an upgrade do not read the backup repository: omit --backup-history, --backup and \
-             --hold-events"
+            "--done, --undo and an upgrade do not read the backup repository: omit --backup-history, --backup, \
+             --hold-events and --skip-transaction"
                 .to_owned(),
         ));
     }

@@ -297,7 +297,7 @@ fn new_shared(
         unreachable_reason: watch::Sender::default(),
         mount_error: watch::Sender::default(),
         errant_suspects: watch::Sender::default(),
-        binlog_reset_position: AtomicU64::new(0),
+        reported_transaction: watch::Sender::default(),
         startup_action: watch::Sender::default(),
         quorum_lost: AtomicBool::new(false),
         may_hold_virtual_ip: AtomicBool::new(false),

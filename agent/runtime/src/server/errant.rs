@@ -5,7 +5,6 @@
 //!                       └─ MariaDB: set up replication again, which inspects and resets the binlog (`ops::errant`)
 //! ```
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -18,7 +17,6 @@ use regent_engine::traits::{DatabaseEngine, ErrantTransactions};
 use regent_engine::{Fault, Status};
 use tokio::time::timeout;
 
-use crate::data::log_retention;
 use crate::event_loop::Event;
 use crate::shared::Shared;
 
@@ -66,18 +64,10 @@ pub(crate) fn observe(shared: &Shared, mut status: Status) -> Status {
     status
 }
 
-/// Whether a promotion of this MariaDB replica, which holds `position`, would leave a gap in the binlog archive. A new primary
-/// archives from its own binlog, and that begins at its last reset.
-pub(crate) async fn would_break_archive(shared: &Shared, position: &Position) -> bool {
-    if !matches!(position, Position::Mariadb(_)) {
-        return false;
-    }
-    let Some(archived) = log_retention::read_archive_progress(shared).await else { return false };
-    let needs_reset =
-        remote_primary(shared).is_some_and(|primary| errant::suspected_transactions(shared.me, position, &primary).is_some());
-    let reset_at = shared.binlog_reset_position.load(Ordering::Relaxed);
-    // Ignore a reset beyond the current position: a restore has taken the server back to before it.
-    needs_reset || (archived.position.amount() < reset_at && reset_at <= position.amount())
+/// Whether this MariaDB replica, which holds `position`, is about to reset its binlog for a repair.
+pub(crate) fn needs_binlog_reset(shared: &Shared, position: &Position) -> bool {
+    matches!(position, Position::Mariadb(_))
+        && remote_primary(shared).is_some_and(|primary| errant::suspected_transactions(shared.me, position, &primary).is_some())
 }
 
 /// Waits for possibly errant transactions, and tries to repair them.

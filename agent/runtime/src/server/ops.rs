@@ -72,6 +72,9 @@ impl Executor {
             work.await
         };
         self.shared.conditions.record_operation(name, result.as_ref().err());
+        if result.as_ref().is_err_and(|error| error.fault == Fault::Diverged) {
+            crate::data::unreplayable::report(&self.shared, &*self.engine).await;
+        }
         let outcome = result.unwrap_or_else(failed_outcome);
         if let OpOutcome::Failed { reason, .. } = &outcome {
             tracing::warn!(op = label, reason, "Operation failed");

@@ -19,7 +19,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{errant, reachability};
+use super::reachability;
+use crate::data::log_retention;
 use crate::event_loop::Event;
 use crate::shared::Shared;
 use crate::switchover;
@@ -30,8 +31,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_LISTED_WRITERS: usize = 3;
-const ARCHIVE_BEHIND: &str =
-    "the repair of an errant transaction resets its binlog, and the archive has not reached that point yet";
+const ARCHIVE_BEHIND: &str = "its binlog begins at its last clone or repair, and the archive has not reached that point yet";
 
 /// Runs the switchover checks. `engine` is `None` on a witness.
 #[derive(Clone)]
@@ -176,7 +176,7 @@ async fn check_replica(shared: &Shared, engine: &dyn DatabaseEngine, position: &
     loop {
         let status = engine.status(QUERY_TIMEOUT).await?;
         if status.position.contains(position) && status.applied() >= Some(position.amount()) {
-            if errant::would_break_archive(shared, &status.position).await {
+            if log_retention::would_break_archive(shared, engine, &status.position).await? {
                 return Ok(Readiness::Blocked(ARCHIVE_BEHIND.to_owned()));
             }
             return Ok(Readiness::Ready(status.position));

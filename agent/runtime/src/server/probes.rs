@@ -30,6 +30,7 @@ use regent_supervisor::protocol::{Rpc, RpcReply};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::data::unreplayable;
 use crate::event_loop::Event;
 use crate::frontend::conditions::Source;
 use crate::shared::Shared;
@@ -123,6 +124,9 @@ impl Prober {
             let (started, polled_ms) = (Instant::now(), clock::wall_ms());
             let result = self.engine.status(self.deadline()).await;
             self.record_result("kept", started, result.as_ref().err()).await;
+            if result.as_ref().is_ok_and(unreplayable::may_have_failed) {
+                unreplayable::report(&self.shared, &*self.engine).await;
+            }
             // If an operation ran during the query, discard the result, because it may be stale.
             if operation_count != self.shared.operation_counter.load(Ordering::Relaxed) {
                 continue;

@@ -12,8 +12,8 @@ use super::generator::{Step, TestHistory, steps, timestamp};
 use crate::layout::name;
 use crate::retention::Expired;
 use crate::{
-    BackupHistory, HistoryPlan, HistoryRecord, Incarnation, Overview, RecoveryTarget, Repository, RetentionPolicy, StoreSettings,
-    disposal,
+    BackupHistory, HistoryPlan, HistoryRecord, Incarnation, Outline, Overview, RecoveryTarget, Repository, RetentionPolicy,
+    StoreSettings, Unreplayable, disposal,
 };
 
 async fn history(engine: EngineKind, steps: &[Step]) -> TestHistory {
@@ -67,6 +67,44 @@ async fn interrupt_expiry(backups: &BackupHistory, pick: Index) {
     let log_before = Some((parts[0].parse().unwrap(), parts[1].parse().unwrap()));
     backups.expire(&Expired { bases: Vec::new(), log_before }).await.unwrap();
     backups.repo.delete(&format!("{}/{index}", name::INDEX)).await.unwrap();
+}
+
+#[tokio::test]
+async fn unreplayable_transaction_leaves_a_gap_until_a_base_backup_has_it() {
+    let mysql = format!("{:036}:300", 1);
+    for (engine, failed) in [(EngineKind::Mysql, &*mysql), (EngineKind::Mariadb, "0-1-300"), (EngineKind::Postgres, "0/12C")] {
+        let mut history = history(engine, &[Step::Archive(1, 1, 1), Step::Base(0), Step::Archive(900, 1, 1)]).await;
+        // Each piece has one transaction and takes one second. This one is in the middle of a summarized block.
+        let record = Unreplayable::new(failed.to_owned(), "m2".to_owned(), "no such row".to_owned());
+        save_summary(&history).await;
+        history.backups.record_unreplayable(&record).await.unwrap();
+        let start = history.times[0].as_second() - 1;
+        let spans = |outline: &Outline| -> Vec<_> {
+            outline.overview().window.iter().map(|span| [span.from, span.to].map(|at| at.as_second() - start)).collect()
+        };
+        let outline = history.backups.outline().await.unwrap();
+        assert_eq!((spans(&outline), outline.unreplayable_after_newest_base()), (vec![[1, 299]], Some(&record)));
+
+        history.run(&[Step::Base(0), Step::Archive(9, 1, 1)]).await;
+        let outline = history.backups.outline().await.unwrap();
+        assert_eq!((spans(&outline), outline.unreplayable_after_newest_base()), (vec![[1, 299], [901, 910]], None));
+        let at = |second| RecoveryTarget::At(timestamp(start + second));
+        for (target, is_met) in
+            [(at(299), false), (at(300), true), (at(905), false), (RecoveryTarget::Before(failed.to_owned()), false)]
+        {
+            let (plan, _) = plan(&history, &target).await.found.unwrap();
+            assert_eq!(outline.unreplayable_in(&plan), Vec::from_iter(is_met.then(|| record.clone())), "{engine} {target:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn mariadb_backup_with_discarded_transactions_is_not_restored_before_the_archive_reaches_their_numbers() {
+    let steps = [Step::Archive(3, 1, 1), Step::Base(0), Step::Archive(1, 1, 1), Step::Base(9), Step::Failover(2, 0, 0)];
+    let mut history = history(EngineKind::Mariadb, &steps).await;
+    history.run(&[Step::Archive(2, 1, 1)]).await;
+    let (plan, _) = plan(&history, &RecoveryTarget::Latest).await.found.unwrap();
+    assert_eq!(plan.position.to_string(), "0-1-3");
 }
 
 proptest! {

@@ -3,7 +3,7 @@
 use anyhow::{bail, ensure};
 use regent_archive::{
     BackupHistory, BaseId, Damage, HistoryPlan, HistoryRecord, HistorySelector, Outline, RecoveryTarget, Repository, Span,
-    selection,
+    Unreplayable, selection,
 };
 use regent_core::Reason;
 
@@ -27,6 +27,7 @@ pub(super) struct SearchResult {
     pub(super) shortfalls: Vec<String>,
     /// Damage that does not affect the result.
     pub(super) other_damage: Option<String>,
+    pub(super) unreplayable: Vec<Unreplayable>,
 }
 
 /// The recovery target cannot be reached from the backups.
@@ -165,7 +166,8 @@ async fn search_history(
         };
     }
     let other_damage = explain_damage(&outline, &candidate, request, &mut shortfalls);
-    Ok(SearchResult { candidate, backups, shortfalls, other_damage })
+    let unreplayable = candidate.found.as_ref().map(|(plan, _)| outline.unreplayable_in(plan)).unwrap_or_default();
+    Ok(SearchResult { candidate, backups, shortfalls, other_damage, unreplayable })
 }
 
 /// Adds the damage and gaps that affected the result to `shortfalls`, and returns the other damage.

@@ -1,6 +1,5 @@
 //! Keeps harmless errant transactions from being taken for a diverged history.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use regent_core::{EngineKind, Position};
@@ -38,11 +37,6 @@ impl Executor {
         let Some(found) = self.find_harmless_errant(&began_at, deadline, superseded).await? else { return Ok(false) };
         sleep(QUIET_PERIOD).await;
         errant.repair(&found, &began_at, REPAIR_TIMEOUT).await?;
-        // A switchover to this member is blocked until the binlog archive reaches this transaction count. Read the count after
-        // the reset. The count of `found` includes the removed transactions, so the archive would never reach it while the
-        // primary is idle.
-        let amount = self.engine.status(TIMEOUT).await.map_or_else(|_| found.amount(), |status| status.position.amount());
-        self.shared.binlog_reset_position.store(amount, Ordering::Relaxed);
         tracing::warn!(%found, "Reset the binlog to remove errant transactions that changed no data. Use FLUSH LOCAL on a replica");
         Ok(true)
     }

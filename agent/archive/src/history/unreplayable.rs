@@ -1,0 +1,54 @@
+//! Stores the records of transactions that cannot be replayed, one object each, so that every member and every restore sees them.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::{BackupHistory, Outline, PARALLEL_DOWNLOADS};
+use crate::catalogue::Plan;
+use crate::error::Error;
+use crate::layout::name;
+use crate::unreplayable::Unreplayable;
+
+impl BackupHistory {
+    /// Idempotent: all replicas report the same transaction, and the first report stays.
+    pub async fn record_unreplayable(&self, record: &Unreplayable) -> Result<(), Error> {
+        match self.repo.put_checksummed_json(&name::unreplayable(&record.transaction), record).await {
+            Err(Error::Taken { .. }) => Ok(()),
+            stored => stored,
+        }
+    }
+
+    /// Removes a record that is obsolete, or that a successful replay has disproved.
+    pub async fn forget_unreplayable(&self, record: &Unreplayable) -> Result<(), Error> {
+        self.repo.delete(&name::unreplayable(&record.transaction)).await
+    }
+
+    /// All readable records, oldest first.
+    pub(super) async fn unreplayable(&self) -> Result<Vec<Unreplayable>, Error> {
+        let (files, history) = (self.repo.list(name::UNREPLAYABLE, None).await?, &self.without_known_damage());
+        let read = |(file, _)| async move { history.find_record(&format!("{}/{file}", name::UNREPLAYABLE)).await };
+        let records: Vec<Option<Unreplayable>> = stream::iter(files).map(read).buffered(PARALLEL_DOWNLOADS).try_collect().await?;
+        let mut records: Vec<Unreplayable> = records.into_iter().flatten().collect();
+        records.sort_by_key(|record| record.at);
+        Ok(records)
+    }
+}
+
+impl Outline {
+    /// A transaction that keeps the latest state from being restored until there is a new base backup.
+    #[must_use]
+    pub fn unreplayable_after_newest_base(&self) -> Option<&Unreplayable> {
+        self.catalogue.unreplayable_after_newest_base()
+    }
+
+    /// The unreplayable transactions that a restore by `plan` may meet.
+    #[must_use]
+    pub fn unreplayable_in(&self, plan: &Plan) -> Vec<Unreplayable> {
+        self.catalogue.unreplayable_in(plan)
+    }
+
+    /// The records that expire with the last base backup that needed their transaction.
+    #[must_use]
+    pub fn obsolete_unreplayable(&self) -> Vec<Unreplayable> {
+        self.catalogue.obsolete_unreplayable()
+    }
+}
