@@ -17,6 +17,7 @@ use anyhow::{Context, Result};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use regent_core::MemberId;
+use regent_core::settings::Durability;
 
 use crate::cluster::Cluster;
 use crate::options::ClusterOptions;
@@ -24,7 +25,7 @@ use crate::record::WriteLog;
 use crate::report::{Report, RunConditions};
 use crate::verdict::Verdict;
 use crate::verifier::Verifier;
-use crate::workload::{Load, Targets, Workload, prepare_table, server_version};
+use crate::workload::{Load, Targets, Values, Workload, prepare_table, server_version};
 
 use round::Round;
 
@@ -55,6 +56,7 @@ struct Demo {
     cluster: Cluster,
     targets: Arc<Targets>,
     write_log: Arc<WriteLog>,
+    values: Values,
     verifier: Verifier,
     report: Report,
     random: StdRng,
@@ -64,6 +66,7 @@ struct Demo {
 pub async fn run(options: Options) -> Result<Verdict> {
     let seed = options.seed.unwrap_or_else(rand::random);
     let mut demo = Demo::start(&options, seed).await?;
+    let mut updates = demo.values.start().await?;
     let writers = Workload::start(&demo.targets, &demo.write_log, Load::light())?;
     println!("A writer sends one row every 2 ms through the routers. Now the primary is killed, {} times.\n", options.rounds);
     for number in 1..=options.rounds {
@@ -77,6 +80,7 @@ pub async fn run(options: Options) -> Result<Verdict> {
             break;
         }
     }
+    updates.shutdown().await;
     let writer_result = writers.stop().await;
     demo.finish(writer_result, &options).await
 }
@@ -106,7 +110,8 @@ impl Demo {
         conditions.isolation = if options.cluster.namespaces { "network namespaces" } else { "one loopback" }.to_owned();
         let report = Report { engine: engine.to_string(), conditions, ..Report::default() };
         let random = StdRng::seed_from_u64(seed);
-        let mut demo = Self { cluster, targets, verifier: Verifier::new(&write_log), write_log, report, random };
+        let values = Values::new(&targets, &write_log);
+        let mut demo = Self { cluster, targets, values, verifier: Verifier::new(&write_log), write_log, report, random };
         demo.verifier.record_promotions(&view, &mut demo.report);
         Ok(demo)
     }
@@ -163,6 +168,11 @@ impl Demo {
             // After a failed round, only the serving primary is checked, if there is one.
             self.cluster.primary().await.map(|MemberId(id)| vec![id]).unwrap_or_default()
         };
-        self.verifier.compare_rows(&self.targets, &members, CATCH_UP_TIMEOUT, &mut self.report).await
+        self.verifier.compare_rows(&self.targets, &members, CATCH_UP_TIMEOUT, &mut self.report).await?;
+        // An asynchronous cluster may lose writes, so it has no exact values.
+        if self.cluster.durability() != Durability::Async {
+            self.values.check(&members, u64::MAX).await?;
+        }
+        Ok(())
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! With `--running`, the cluster is not stopped, and the members swap their data directories themselves.
 //!
-//! Every row acknowledged before T must exist afterwards, and no row sent after T.
+//! Every row acknowledged before T must exist afterwards, and no row sent after T. Updated rows must have their values of T.
 
 pub(crate) mod archivers;
 mod bucket;
@@ -34,7 +34,7 @@ use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 use crate::record::WriteLog;
 use crate::verdict::{Verdict, worst_result};
-use crate::workload::{Load, Session, TABLE, TABLE_TIMEOUT, Targets, Workload, prepare_table};
+use crate::workload::{Load, Session, TABLE, TABLE_TIMEOUT, Targets, Values, Workload, prepare_table};
 use archivers::{Archivers, Repository};
 pub use member_loss::Outage;
 use scratch::run_regent;
@@ -78,6 +78,7 @@ struct Scenario {
     cluster: Cluster,
     targets: Arc<Targets>,
     write_log: Arc<WriteLog>,
+    values: Values,
     options: Options,
 }
 
@@ -85,12 +86,9 @@ struct Scenario {
 pub async fn run(options: &Options) -> Result<Verdict> {
     println!("Starting {} members of {}.", options.cluster.members, options.cluster.engine);
     let cluster = options.cluster.builder()?.start().await.context("start the cluster")?;
-    let scenario = Scenario {
-        targets: Arc::new(Targets::of(&cluster)?),
-        write_log: Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?),
-        cluster,
-        options: options.clone(),
-    };
+    let targets = Arc::new(Targets::of(&cluster)?);
+    let write_log = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
+    let scenario = Scenario { values: Values::new(&targets, &write_log), targets, write_log, cluster, options: options.clone() };
     let result = scenario.run(options.store.as_deref()).await;
     if let Err(error) = &result {
         eprintln!("{}\n{error:#}", scenario.cluster.log_tails(40));
@@ -105,6 +103,7 @@ impl Scenario {
         self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         prepare_table(&self.targets, TABLE_TIMEOUT).await?;
         let archivers = Archivers::start(&self.cluster, &Repository::new(&self.cluster, repository)?, 1)?;
+        let mut updates = self.values.start().await?;
         let writers = Workload::start(&self.targets, &self.write_log, Load::light())?;
         let started = Instant::now();
         self.poll_dry_run(&["--latest"], "MiB, verified").await?;
@@ -120,6 +119,7 @@ impl Scenario {
         }
         let (target_time, mut target_ns) = self.wait_next_second().await;
         sleep(WRITE_PERIOD).await;
+        updates.shutdown().await;
         writers.stop().await?;
         let before = self.primary_position().await?;
         self.drop_table().await?;
@@ -141,7 +141,7 @@ impl Scenario {
         }
         drop(archivers);
         self.restore_offline(&[&target]).await?;
-        verify::check_members(&self.targets, &self.write_log, target_ns).await?;
+        self.check_restored(target_ns).await?;
         if self.options.undo {
             return self.undo_restore().await;
         }
@@ -149,6 +149,13 @@ impl Scenario {
             self.run_regent(member.id, &["restore", "--done"]).await?;
         }
         Ok(())
+    }
+
+    /// Compares every member's rows and values with what the clients were told up to the recovery target.
+    async fn check_restored(&self, target_ns: u64) -> Result<()> {
+        verify::check_members(&self.targets, &self.write_log, target_ns).await?;
+        let members: Vec<u64> = self.targets.members.iter().map(|target| target.member).collect();
+        self.values.check(&members, target_ns).await
     }
 
     /// Returns the primary's WAL or GTID position. Polls until the value is stable, because the agent samples it only

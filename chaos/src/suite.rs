@@ -219,7 +219,7 @@ async fn run_faults(options: &Options, faults: &[&Fault], report: &mut Report) -
         }
         let current = match &mut testbed {
             Some(current) => current,
-            None => testbed.insert(Box::pin(Testbed::build(spec, options.seed)).await?),
+            None => testbed.insert(Box::pin(Testbed::build(spec, options.seed)).await?.checking_values()),
         };
         report.conditions = current.conditions().await;
         let result = Box::pin(current.run_fault(fault, report)).await;

@@ -14,6 +14,7 @@ mod notices;
 mod observer;
 mod session;
 mod targets;
+mod values;
 mod verify;
 mod writer;
 
@@ -30,6 +31,7 @@ pub use notices::{CancelledWaits, install_logging};
 pub use observer::{BothWritable, Observer};
 pub use session::{Session, SessionError, TABLE, server_version};
 pub use targets::{IdentifyBy, Target, Targets, server_id_from_ip};
+pub(crate) use values::Values;
 pub use verify::{MemberRows, TABLE_TIMEOUT, check_after_timeout, clear_table, lost_between, prepare_table, verify};
 
 use crate::record::WriteLog;

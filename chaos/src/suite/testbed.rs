@@ -22,7 +22,8 @@ use crate::record::WriteLog;
 use crate::report::{EventReport, Report, RunConditions};
 use crate::verdict::worst_result;
 use crate::workload::{
-    FIRST_CLIENT_ID, Load, Observer, Session, TABLE_TIMEOUT, Targets, Workload, check_after_timeout, prepare_table, verify,
+    FIRST_CLIENT_ID, Load, Observer, Session, TABLE_TIMEOUT, Targets, Values, Workload, check_after_timeout, prepare_table,
+    verify,
 };
 
 /// Time for all members to replicate again after a fault.
@@ -77,6 +78,8 @@ pub struct Testbed {
     promotions: Promotions,
     /// Row IDs up to this one were found on all members.
     last_verified_id: u64,
+    /// `None` in benchmarks, which measure without the extra writer.
+    values: Option<Values>,
 }
 
 impl TestbedSpec {
@@ -133,7 +136,23 @@ impl Testbed {
         let write_log = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
         prepare_table(&targets, TABLE_TIMEOUT).await?;
         let observer = Some(Observer::start(&targets, &write_log));
-        Ok(Self { spec, cluster, targets, write_log, observer, seed, promotions: Promotions::default(), last_verified_id: 0 })
+        Ok(Self {
+            spec,
+            cluster,
+            targets,
+            write_log,
+            observer,
+            seed,
+            promotions: Promotions::default(),
+            last_verified_id: 0,
+            values: None,
+        })
+    }
+
+    /// Adds a writer that shows reordered transactions. An asynchronous cluster may lose writes, so it has no exact values.
+    pub(super) fn checking_values(self) -> Self {
+        let values = (self.spec.durability != Durability::Async).then(|| Values::new(&self.targets, &self.write_log));
+        Self { values, ..self }
     }
 
     #[must_use]
@@ -171,6 +190,10 @@ impl Testbed {
     async fn inject_and_verify(&mut self, fault: &Fault, run: &mut FaultRun, report: &mut Report) -> Result<()> {
         let before = self.cluster.wait_healthy(HEALTH_TIMEOUT).await.context("wait for a healthy cluster before the fault")?;
         run.problems.extend(self.record_promotions(&before, report));
+        let updates = match &self.values {
+            Some(values) => Some(values.start().await?),
+            None => None,
+        };
         let (start_ns, acked) = (self.write_log.now_ns(), self.write_log.totals().acked);
         let workload = Workload::start(&self.targets, &self.write_log, Load::light().allow_for_contention(self.spec.clients))?;
         let mut rng = rng_for(self.seed, fault, report);
@@ -193,6 +216,7 @@ impl Testbed {
             anyhow::Ok(after)
         };
         let outcome = outcome.await;
+        drop(updates);
         let (event, gap_in_stats, fault_ns, load) = round.finish();
         (run.event, run.gap_in_stats) = (event, gap_in_stats);
         let stopped = match load {
@@ -287,6 +311,9 @@ impl Testbed {
         if let Some(other) = verified.iter().find(|one| one.differs) {
             let (actual, expected) = (&other.presence, &verified[0].presence);
             problems.push(format!("m{} holds other rows than the primary: {actual:?}, the primary: {expected:?}", other.member));
+        }
+        if let Some(values) = &self.values {
+            problems.extend(values.check(&members, u64::MAX).await.err().map(|error| format!("{error:#}")));
         }
         self.last_verified_id = self.write_log.newest_id();
         Ok(problems)

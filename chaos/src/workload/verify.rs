@@ -63,7 +63,7 @@ pub async fn clear_table(targets: &Targets, timeout: Duration) -> Result<()> {
 }
 
 /// Tries the statement through each router in turn, until it succeeds.
-async fn execute_on_primary(targets: &Targets, sql: &str, timeout: Duration) -> Result<()> {
+pub(super) async fn execute_on_primary(targets: &Targets, sql: &str, timeout: Duration) -> Result<()> {
     let deadline = Instant::now() + timeout;
     let mut last_error = anyhow::anyhow!("the cluster has no member with a database");
     for target in targets.members.iter().cycle() {
