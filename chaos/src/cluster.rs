@@ -41,8 +41,8 @@ use regent_core::settings::Durability;
 use regent_core::{EngineKind, MemberId, Settings};
 
 pub use binaries::Binaries;
-pub(crate) use builder::{regent_binary, regentctl_binary};
 pub use builder::{Builder, Profile};
+pub(crate) use builder::{regent_binary, regentctl_binary};
 pub(crate) use command::run_verbose;
 pub use faults::{Component, CrashLoop, Direction, SignalledProcesses};
 pub use health::health_problem;

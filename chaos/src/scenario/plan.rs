@@ -3,6 +3,8 @@
 //! All random choices come from one seeded shuffle of all cases. Computing the scenario, variant and engine separately from the
 //! seed would correlate them, and some combinations would never run.
 
+use std::cmp::Reverse;
+
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -14,8 +16,13 @@ use super::table::{Case, Table};
 pub fn plan<'a>(table: &'a Table, seed: u64, changed_paths: &[String]) -> Vec<Case<'a>> {
     let mut shuffled: Vec<Case<'_>> = table.cases().collect();
     shuffled.shuffle(&mut StdRng::seed_from_u64(seed));
-    let (mandatory, optional): (Vec<_>, Vec<_>) =
+    let (mandatory, mut optional): (Vec<_>, Vec<_>) =
         shuffled.into_iter().partition(|case| table.always.iter().any(|name| name == case.row.scenario()));
+
+    // A long case fits only if it comes first, and only into a run without the chart tests, so it gets two chances.
+    if let Some(first) = optional.get_mut(..2) {
+        first.sort_by_key(|case| Reverse(case.row.seconds));
+    }
 
     let mut chosen: Vec<Case<'_>> = Vec::new();
     for case in mandatory {

@@ -74,23 +74,23 @@ async fn unreplayable_transaction_leaves_a_gap_until_a_base_backup_has_it() {
     let mysql = format!("{:036}:300", 1);
     for (engine, failed) in [(EngineKind::Mysql, &*mysql), (EngineKind::Mariadb, "0-1-300"), (EngineKind::Postgres, "0/12C")] {
         let mut history = history(engine, &[Step::Archive(1, 1, 1), Step::Base(0), Step::Archive(900, 1, 1)]).await;
-        // Each piece has one transaction and takes one second. This one is in the middle of a summarized block.
+        // Each piece has one transaction and takes one second. This one is in piece 291, amid a summarized block.
         let record = Unreplayable::new(failed.to_owned(), "m2".to_owned(), "no such row".to_owned());
         save_summary(&history).await;
         history.backups.record_unreplayable(&record).await.unwrap();
-        let start = history.times[0].as_second() - 1;
+        let start = history.times[1].as_second() - 1;
         let spans = |outline: &Outline| -> Vec<_> {
             outline.overview().window.iter().map(|span| [span.from, span.to].map(|at| at.as_second() - start)).collect()
         };
         let outline = history.backups.outline().await.unwrap();
-        assert_eq!((spans(&outline), outline.unreplayable_after_newest_base()), (vec![[1, 299]], Some(&record)));
+        assert_eq!((spans(&outline), outline.unreplayable_after_newest_base()), (vec![[1, 290]], Some(&record)));
 
         history.run(&[Step::Base(0), Step::Archive(9, 1, 1)]).await;
         let outline = history.backups.outline().await.unwrap();
-        assert_eq!((spans(&outline), outline.unreplayable_after_newest_base()), (vec![[1, 299], [901, 910]], None));
+        assert_eq!((spans(&outline), outline.unreplayable_after_newest_base()), (vec![[1, 290], [901, 910]], None));
         let at = |second| RecoveryTarget::At(timestamp(start + second));
         for (target, is_met) in
-            [(at(299), false), (at(300), true), (at(905), false), (RecoveryTarget::Before(failed.to_owned()), false)]
+            [(at(290), false), (at(291), true), (at(905), false), (RecoveryTarget::Before(failed.to_owned()), false)]
         {
             let (plan, _) = plan(&history, &target).await.found.unwrap();
             assert_eq!(outline.unreplayable_in(&plan), Vec::from_iter(is_met.then(|| record.clone())), "{engine} {target:?}");
@@ -104,7 +104,7 @@ async fn mariadb_backup_with_discarded_transactions_is_not_restored_before_the_a
     let mut history = history(EngineKind::Mariadb, &steps).await;
     history.run(&[Step::Archive(2, 1, 1)]).await;
     let (plan, _) = plan(&history, &RecoveryTarget::Latest).await.found.unwrap();
-    assert_eq!(plan.position.to_string(), "0-1-3");
+    assert_eq!(plan.position.to_string(), "0-1-12");
 }
 
 proptest! {
