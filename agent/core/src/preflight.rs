@@ -20,6 +20,10 @@ use crate::{ClusterState, MemberId, Position};
 /// How long each check waits. A switchover that passes stalls writes for less than this.
 pub const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Why a replica must not be promoted yet, although it has caught up. Agents compare this text, so it must not change.
+pub const ARCHIVE_BEHIND: &str =
+    "its WAL or binlog begins at its last clone or repair, and the archive has not reached that point yet";
+
 /// What a member is asked to check.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -57,7 +61,9 @@ pub fn replicas(state: &ClusterState, to: Option<MemberId>) -> BTreeSet<MemberId
 pub fn blocker(state: &ClusterState, to: Option<MemberId>, blocked: &BTreeMap<MemberId, String>) -> Option<String> {
     let mut ready = replicas(state, to);
     ready.retain(|id| !blocked.contains_key(id));
-    let has_target = promotion_targets(state, to).any(|id| ready.contains(&id));
+    // The choice among the targets passes over one that lags, but knows nothing of the archive.
+    let may_leave_gap = promotion_targets(state, to).any(|id| blocked.get(&id).is_some_and(|reason| reason == ARCHIVE_BEHIND));
+    let has_target = !may_leave_gap && promotion_targets(state, to).any(|id| ready.contains(&id));
     let passes = blocked.is_empty() || (has_target && (state.sync.mode != SyncMode::Sync || enough_answers(state, &ready)));
     (!passes).then(|| blocked.iter().map(|(id, reason)| describe(state, *id, reason)).collect::<Vec<_>>().join("; "))
 }

@@ -162,8 +162,8 @@ reasons! {
         "Choose a target within the range that `regentctl backup list` shows.";
     TargetAmbiguous: "The recovery target matches several backup histories, or a time that occurred twice.",
         "Select the backup history, or name a transaction with `--before`.";
-    ArchiveGap: "The WAL or binlog needed for the recovery target was never archived or has expired.",
-        "Choose a target before or after the gap.";
+    ArchiveGap: "The WAL or binlog needed for the recovery target was never archived, has expired, or cannot be replayed.",
+        "Choose a target before or after the gap, or use `--skip-transaction` for a transaction that the message names.";
     NotEnoughSpace: "A local volume has too little free space for the operation.",
         "Free space, or enlarge the volume.";
     DataDirectoryNotEmpty: "The target directory or volume already holds data.",

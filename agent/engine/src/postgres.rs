@@ -532,6 +532,10 @@ impl WalRetention for Postgres {
         self.maintain_archive(host, Call::new("maintain the WAL archive", deadline)).await
     }
 
+    async fn wal_start(&self, deadline: Duration) -> Result<Option<regent_core::position::Lsn>, EngineError> {
+        wal::oldest_segment_start(&mut self.status.lock(Call::new("find the start of the WAL", deadline)).await?).await
+    }
+
     fn set_cdc_enabled(&self, enabled: bool) {
         self.state().cdc.set_enabled(enabled);
     }

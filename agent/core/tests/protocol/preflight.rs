@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use regent_core::preflight::{blocker, future_targets, replicas};
+use regent_core::preflight::{ARCHIVE_BEHIND, blocker, future_targets, replicas};
 use regent_core::state::SyncMode;
 
 use super::support::{A, B, C, serving_cluster, set_sync_members};
@@ -38,4 +38,13 @@ fn only_a_replica_that_will_join_the_sync_set_is_worth_waiting_for() {
     assert_eq!(future_targets(&state, Some(B)).count(), 0);
     state.members.get_mut(&C).unwrap().tags.nosync = true;
     assert_eq!(future_targets(&state, None).count(), 0);
+}
+
+#[test]
+fn switchover_without_a_target_waits_for_every_candidate_whose_promotion_would_leave_a_gap() {
+    let blocked = BTreeMap::from([(C, ARCHIVE_BEHIND.to_owned())]);
+    let mut state = serving_cluster();
+    state.sync.mode = SyncMode::Async;
+    assert_eq!(blocker(&state, None, &blocked), Some(format!("m3: {ARCHIVE_BEHIND}")));
+    assert_eq!(blocker(&state, Some(B), &blocked), None);
 }

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use regent_core::MemberId;
+use regent_core::Position;
 use regent_supervisor::protocol::{FileContent, Job, Rpc, RpcReply, Tool};
 
 use super::accounts::bootstrap_sql;
@@ -21,6 +22,7 @@ use super::state::{ServerState, has_reached, parse_gtids};
 use crate::config::{Config, Secret};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
+use crate::mysql_family::binlog_tail::extract_gtid;
 use crate::mysql_family::external_files;
 use crate::mysql_family::session::{Call, Session, literal};
 use crate::types::Donor;
@@ -187,6 +189,18 @@ pub(super) async fn init_position(sql: &mut Session, call: &Call, config: &Confi
     }
     tracing::info!(position = position, "Setting gtid_slave_pos to the position of the new clone");
     Ok(sql.run(call, &format!("SET GLOBAL gtid_slave_pos={}", literal(position))).await?)
+}
+
+/// See [`crate::traits::BinlogReplication::binlog_start`]. A clone's first binlog does not list what came before it, so its first
+/// transaction stands for that position.
+pub(super) async fn binlog_start(sql: &mut Session, call: &Call) -> Result<Position, EngineError> {
+    for file in sql.rows(call, "SHOW BINARY LOGS").await? {
+        let events = sql.rows(call, &format!("SHOW BINLOG EVENTS IN {} LIMIT 10", literal(file.text("Log_name")))).await?;
+        if let Some(first) = events.iter().find(|event| event.text("Event_type") == "Gtid") {
+            return parse_gtids(extract_gtid(first.text("Info"))).map(Position::Mariadb);
+        }
+    }
+    ServerState::read(sql, call).await?.executed().map(Position::Mariadb)
 }
 
 /// Extracts the GTIDs from a line like "binlog.000002\t1361\t0-1-7". Empty if the donor had none.

@@ -17,7 +17,7 @@ use crate::examine::SourceProfile;
 use crate::failed_transaction::FailedTransaction;
 use crate::host::Host;
 use crate::mysql_family::profiler::MysqlProfiler;
-use crate::mysql_family::session::{APPLY_TIMEOUT, Call, literal};
+use crate::mysql_family::session::{APPLY_TIMEOUT, Call};
 use crate::mysql_family::{blockers, clients, lock_diagnosis, log_retention, tls};
 use crate::password_recovery::PasswordReset;
 use crate::profiler::Profiler;
@@ -405,10 +405,7 @@ impl BinlogReplication for Mariadb {
 
     async fn binlog_start(&self, deadline: Duration) -> Result<Option<Position>, EngineError> {
         let call = Call::new("find the start of the binlog", deadline);
-        let mut sql = self.monitor.lock(&call).await?;
-        let Some(oldest) = sql.rows(&call, "SHOW BINARY LOGS").await?.into_iter().next() else { return Ok(None) };
-        let row = sql.row(&call, &format!("SELECT BINLOG_GTID_POS({}, 4) AS start", literal(oldest.text("Log_name")))).await?;
-        row.map(|row| super::state::parse_gtids(row.text("start")).map(Position::Mariadb)).transpose()
+        super::copy::binlog_start(&mut *self.monitor.lock(&call).await?, &call).await.map(Some)
     }
 
     async fn reserve_replica_connections(&self, disconnected: usize, deadline: Duration) -> Result<(), EngineError> {

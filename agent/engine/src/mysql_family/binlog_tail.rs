@@ -94,7 +94,7 @@ async fn find_page_offsets(sql: &mut Session, call: &Call, file: &str) -> Result
 
 /// Extracts the GTID from the `Info` column of a GTID event. MySQL prints `SET @@SESSION.GTID_NEXT= 'uuid:7'`, and MariaDB
 /// `BEGIN GTID 0-1-7 cid=9`.
-fn extract_gtid(info: &str) -> &str {
+pub(crate) fn extract_gtid(info: &str) -> &str {
     let mariadb = info.rsplit_once("GTID ").and_then(|(_, rest)| rest.split(' ').next());
     mariadb.or_else(|| info.split('\'').nth(1)).unwrap_or_default()
 }

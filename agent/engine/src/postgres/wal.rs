@@ -70,6 +70,15 @@ pub(super) fn is_replay_blocked(startup_wait: &str) -> bool {
     startup_wait.starts_with("RecoveryConflict") || matches!(startup_wait, "BufferPin" | "BufferCleanup" | "relation")
 }
 
+pub(super) async fn oldest_segment_start(session: &mut SessionGuard<'_>) -> Result<Option<Lsn>, EngineError> {
+    let sql = "SELECT min(substr(name, 9)) AS segment, pg_size_bytes(current_setting('wal_segment_size'))::text AS size \
+               FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'";
+    let row = session.row(sql).await?;
+    // After the timeline, a name has the high half of the LSN, and the segment's number within that.
+    let segment = u64::from_str_radix(row.text("segment"), 16).ok().zip(row.parse::<u64>("size"));
+    Ok(segment.map(|(name, size)| Lsn((name >> 32 << 32) + (name & u64::from(u32::MAX)) * size)))
+}
+
 pub(super) async fn progress(session: &mut SessionGuard<'_>) -> Result<Progress, EngineError> {
     let row = session.row(&format!("SELECT {PROGRESS_COLUMNS} {FROM_RECEIVER}")).await?;
     Ok(Progress::from_row(&row))

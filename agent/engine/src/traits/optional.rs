@@ -61,6 +61,14 @@ pub trait WalRetention: Send + Sync {
     #[released_as(tend_archive)]
     async fn maintain_wal_archive(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::ArchiveReport, EngineError>;
 
+    /// Where the oldest WAL segment of this server begins.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`].
+    async fn wal_start(&self, _deadline: Duration) -> Result<Option<regent_core::position::Lsn>, EngineError> {
+        Ok(None)
+    }
+
     /// Sets whether the server writes the WAL that CDC consumers need, from its next start.
     #[released_as(want_changes)]
     fn set_cdc_enabled(&self, wanted: bool);
@@ -120,7 +128,7 @@ pub trait BinlogReplication: Send + Sync {
         Ok(None)
     }
 
-    /// The transactions that this server has, but its binlogs do not: they came with a clone, or were purged or reset.
+    /// Where this server's binlogs begin. Earlier transactions came with a clone, or were purged or reset.
     ///
     /// # Errors
     /// As [`crate::traits::Health::status`].

@@ -7,6 +7,8 @@ use std::time::Duration;
 use regent_archive::{Agent, has_reached};
 use regent_core::Position;
 use regent_core::backup::BackupStatus;
+use regent_core::position::WalPosition;
+use regent_core::preflight::ARCHIVE_BEHIND;
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{ArchivedLog, EngineError};
 use regent_node::clock;
@@ -69,32 +71,45 @@ impl Prober {
     }
 }
 
-/// Whether the promotion of this replica, which is at `own`, would leave a gap in the binlog archive that
-/// a short wait avoids. A new primary archives from its own binlog, which begins at its last clone or reset.
-pub(crate) async fn would_break_archive(
+/// Why the promotion of this replica, which is at `own`, would leave a gap in the archive that a short wait avoids. A new
+/// primary archives from its own WAL or binlog, which begins at its last clone or reset.
+pub(crate) async fn archive_obstacle(
     shared: &Shared,
     engine: &dyn DatabaseEngine,
     own: &Position,
-) -> Result<bool, EngineError> {
-    let Some(binlog) = engine.binlog_replication() else { return Ok(false) };
+) -> Result<Option<&'static str>, EngineError> {
     // An archive that is stuck must not hold up a switchover. The gap is then reported, and a base backup ends it.
     let Some(archived) = read_archive_progress(shared).await.filter(|archived| archived.age < STUCK_AGE) else {
-        return Ok(false);
+        return Ok(None);
     };
     if errant::needs_binlog_reset(shared, own) {
-        return Ok(true);
+        return Ok(Some("a repair is about to reset its binlog, and the archive has not reached that point yet"));
     }
-    let Some(start) = binlog.binlog_start(QUERY_TIMEOUT).await? else { return Ok(false) };
-    Ok(!has_reached(&archived.position, &start) && !primary_has_archived(shared, &start).await)
+    let start = match (engine.binlog_replication(), engine.wal_retention(), own) {
+        (Some(binlog), ..) => binlog.binlog_start(QUERY_TIMEOUT).await?,
+        (_, Some(wal), Position::Postgres(own)) => {
+            wal.wal_start(QUERY_TIMEOUT).await?.map(|lsn| Position::Postgres(WalPosition { lsn, ..own.clone() }))
+        }
+        _ => None,
+    };
+    let Some(start) = start.filter(|start| !reaches(&archived.position, start)) else { return Ok(None) };
+    let is_reached = archived_by_primary(shared).await.is_some_and(|archived| reaches(&archived, &start));
+    Ok((!is_reached).then_some(ARCHIVE_BEHIND))
+}
+
+fn reaches(archived: &Position, start: &Position) -> bool {
+    match (archived, start) {
+        // The start of the WAL may lie on an earlier timeline.
+        (Position::Postgres(archived), Position::Postgres(start)) => archived.lsn >= start.lsn,
+        _ => has_reached(archived, start),
+    }
 }
 
 /// Asks the primary's agent, because a replica's archiver learns of the progress only every few seconds.
-async fn primary_has_archived(shared: &Shared, position: &Position) -> bool {
+async fn archived_by_primary(shared: &Shared) -> Option<Position> {
     let state = shared.state();
-    let primary = state.primary.as_ref().and_then(|primary| state.members.get(&primary.member));
-    let Some(Ok(agent)) = primary.map(|primary| Agent::at(&primary.api_address)) else { return false };
-    let Ok(Ok(status)) = timeout(QUERY_TIMEOUT, agent.backups()).await else { return false };
-    status.stored.is_some_and(|stored| has_reached(&stored, position))
+    let agent = Agent::at(&state.members.get(&state.primary.as_ref()?.member)?.api_address).ok()?;
+    timeout(QUERY_TIMEOUT, agent.backups()).await.ok()?.ok()?.stored
 }
 
 /// How far the archive reaches, as this member's archiver has last reported it.

@@ -31,7 +31,6 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_LISTED_WRITERS: usize = 3;
-const ARCHIVE_BEHIND: &str = "its binlog begins at its last clone or repair, and the archive has not reached that point yet";
 
 /// Runs the switchover checks. `engine` is `None` on a witness.
 #[derive(Clone)]
@@ -176,8 +175,8 @@ async fn check_replica(shared: &Shared, engine: &dyn DatabaseEngine, position: &
     loop {
         let status = engine.status(QUERY_TIMEOUT).await?;
         if status.position.contains(position) && status.applied() >= Some(position.amount()) {
-            if log_retention::would_break_archive(shared, engine, &status.position).await? {
-                return Ok(Readiness::Blocked(ARCHIVE_BEHIND.to_owned()));
+            if let Some(reason) = log_retention::archive_obstacle(shared, engine, &status.position).await? {
+                return Ok(Readiness::Blocked(reason.to_owned()));
             }
             return Ok(Readiness::Ready(status.position));
         }
