@@ -1,11 +1,11 @@
 # Common setup of test.sh and scenario.sh. Source this file from the root of the checkout.
 # shellcheck shell=bash
 
-# Builds regent-chaos and the named binaries of the product, and prints the path of regent-chaos. With REGENT_BIN it builds no
-# product. The whole workspace is selected, because a part of it would have other features and recompile the dependencies.
+# Builds regent-chaos, regent, regentctl and the binary in ALSO_BUILD, and prints the path of regent-chaos. With REGENT_BIN it builds
+# no product. The whole workspace is selected, because a part of it would have other features and recompile the dependencies.
 build_harness() {
   local programs=(regent-chaos)
-  [ -n "${REGENT_BIN:-}" ] || programs+=(regent regentctl "$@")
+  [ -n "${REGENT_BIN:-}" ] || programs+=(regent regentctl ${ALSO_BUILD:+"$ALSO_BUILD"})
   chaos/cargo.sh build --quiet --workspace "${programs[@]/#/--bin=}" >&2 || return
   echo "$(chaos/cargo.sh --built)/regent-chaos"
 }

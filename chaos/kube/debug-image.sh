@@ -5,7 +5,7 @@
 use_debug_image() {
   "$1/agent/console/build.sh" --if-possible >&2
   # shellcheck source=/dev/null
-  REGENT_CHAOS_BIN=$(cd "$1" && . chaos/harness.sh && build_harness regent-controller)
+  REGENT_CHAOS_BIN=$(cd "$1" && . chaos/harness.sh && ALSO_BUILD=regent-controller build_harness)
   REGENT_IMAGE_ARCHIVE=$("$1/chaos/kube/image.sh" --programs "$("$1/chaos/cargo.sh" --programs)")
   export REGENT_IMAGE_ARCHIVE REGENT_CHAOS_BIN
 }
