@@ -2,8 +2,8 @@
 //!
 //! The parallel applier orders transactions by a logical clock that starts anew in each binlog file. Only a Rotate event makes it
 //! wait for its workers and reset that clock (`Rotate_log_event::do_update_pos`). A receiver writes one whenever it connects. The
-//! archived binlog of a former primary has none, and the next file's numbers may be lower. MySQL 8 then stops, and MySQL 9 takes
-//! every dependency for satisfied and applies transactions in any order.
+//! archived binlog of a former primary has none, and the next file's numbers may be lower. MySQL 8.0 then stops. Later versions
+//! take every dependency for satisfied, and apply transactions in any order.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
