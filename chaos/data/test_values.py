@@ -108,15 +108,17 @@ def options(scene, target):
     return f"--at={datetime.fromtimestamp(target, UTC).isoformat()}", f"--backup={scene.base}"
 
 
-def latest_end(target, output):
-    """MariaDB's binlog has whole seconds. A restore must be more exact than that, unless it warns."""
+def latest_end(scene, target, output):
+    """MariaDB's binlog has whole seconds. The exact times of a crashed primary's last commits are lost with it."""
     if ENGINE != "mariadb":
         return target
-    return math.ceil(target) if "in whole seconds" in output else min(math.ceil(target), target + SAMPLE_SECONDS)
+    is_coarse = target < scene.targets["at promotion 1"] and "in whole seconds" in output
+    return math.ceil(target) if is_coarse else min(math.ceil(target), target + SAMPLE_SECONDS)
 
 
 def compare(scene, client, database, target, output):
-    restored = scene.workload.check(lambda text: client.sql(text, database), database, target, latest_end(target, output))
+    latest = latest_end(scene, target, output)
+    restored = scene.workload.check(lambda text: client.sql(text, database), database, target, latest)
     assert restored <= scene.committed, f"a failover had discarded the transactions {restored - scene.committed}"
 
 

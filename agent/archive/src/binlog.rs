@@ -10,6 +10,7 @@
 mod directories;
 mod events;
 mod gtid;
+mod origin;
 mod rotate;
 mod scheduled;
 mod statements;
@@ -24,6 +25,7 @@ use regent_logformat::binlog::{HEADER, Header, MAGIC};
 use events::{add_gtid_list, ends_txn, mariadb_gtid, previous_gtids, tagged_gtid, uint_at, untagged_gtid};
 pub(crate) use gtid::Gtid;
 use gtid::merge;
+pub(crate) use origin::{mariadb_origins, writer_id};
 pub(crate) use rotate::append_rotate;
 pub(crate) use scheduled::ScheduledEvents;
 pub(crate) use statements::prepare_replay;

@@ -78,3 +78,4 @@ pub use schedule::Schedule;
 pub use selection::{HistoryPlan, HistorySelector};
 pub use ship::{PrimaryInfo, Shipped, Shipper};
 pub use unreplayable::{Unreplayable, transaction_name};
+pub use write_times::Sampler;

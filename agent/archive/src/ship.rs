@@ -84,6 +84,8 @@ pub struct Shipper {
     run: Option<EpochRun>,
     /// Samples binlog write times in this epoch.
     sampler: Option<(EpochId, Sampler)>,
+    /// The sampler has run since before the promotion, and no piece has used it yet.
+    is_sampler_early: bool,
     /// A gap that no round has reported yet. It is kept here because a failed round reports nothing.
     has_gap: bool,
 }
@@ -115,7 +117,13 @@ impl Shipper {
     /// `data` is the server's data directory.
     #[must_use]
     pub fn new(history: BackupHistory, data: PathBuf) -> Self {
-        Self { history, data_dir: data, run: None, sampler: None, has_gap: false }
+        Self { history, data_dir: data, run: None, sampler: None, is_sampler_early: false, has_gap: false }
+    }
+
+    /// Continues with a sampler that has run since before this MariaDB member was promoted in `epoch`, so that the commits before
+    /// the first round have exact times too.
+    pub fn adopt_sampler(&mut self, epoch: EpochId, sampler: Sampler) {
+        (self.sampler, self.is_sampler_early) = (Some((epoch, sampler)), true);
     }
 
     /// Archives everything new. After an error, the next round continues the work.
@@ -170,7 +178,8 @@ impl Shipper {
                 return Ok(shipped);
             }
             let (piece, envelope, bytes) = run.next_piece(batch, primary.asked);
-            let bytes = with_write_times(bytes, sampler.clone(), piece.extents.clone()).await?;
+            let is_early = !bytes.is_empty() && std::mem::take(&mut self.is_sampler_early);
+            let bytes = with_write_times(bytes, sampler.clone(), is_early, piece.extents.clone()).await?;
             run.pending = Some(self.history.encode_piece(piece, envelope, bytes).await?);
         }
     }
@@ -201,9 +210,17 @@ impl Shipper {
     }
 }
 
-async fn with_write_times(mut bytes: Vec<u8>, sampler: Option<Sampler>, extents: Vec<Extent>) -> Result<Vec<u8>, Error> {
+async fn with_write_times(
+    mut bytes: Vec<u8>,
+    sampler: Option<Sampler>,
+    is_early: bool,
+    extents: Vec<Extent>,
+) -> Result<Vec<u8>, Error> {
     let Some(sampler) = sampler.filter(|_| !bytes.is_empty()) else { return Ok(bytes) };
     blocking(move || {
+        if is_early {
+            sampler.forget_replicated(&extents, &bytes);
+        }
         let windows: Vec<_> = extents.iter().map(|extent| sampler.take(extent)).collect();
         bytes.extend(write_times::encode(&windows));
         Ok(bytes)

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::layout::Piece;
 
-pub(crate) use sampler::Sampler;
+pub use sampler::Sampler;
 
 /// The maximum delay between [`Piece::complete`] and the moment at which the agent read the primary's position. A piece can
 /// therefore hold writes that are this much newer than its `complete` time.

@@ -32,7 +32,7 @@ pub use base_backups::terminate;
 use jiff::{SignedDuration, Timestamp};
 use primary::PrimaryTasks;
 pub use process::ArchiverProcess;
-use regent_archive::{Agent, BackupHistory, JournalArchive, Repository, fork};
+use regent_archive::{Agent, BackupHistory, JournalArchive, Repository, Sampler, fork};
 use regent_core::backup::Drill;
 use regent_core::message::Role;
 use regent_core::state::Phase;
@@ -90,6 +90,8 @@ struct Archiver {
     store: Repository,
     agent: Agent,
     primary: Option<PrimaryTasks>,
+    /// MariaDB's binlog has no exact commit times, and a replica may be promoted between two rounds.
+    replica_sampler: Option<Sampler>,
     /// The ID of the backup history that the last round archived to. It changes after a restore, or when a copy of the cluster is
     /// found writing to the same history (a fork).
     last_history: Option<String>,
@@ -252,6 +254,7 @@ impl Archiver {
             status: StatusWriter::new(config.exchange(), (&data, log_dir), &store)
                 .with_member(&config.member.name, backup.interval_s),
             primary: None,
+            replica_sampler: None,
             last_history: None,
             last_view: None,
             config_source: source.clone(),
@@ -359,6 +362,10 @@ impl Archiver {
         let primary = me
             .and_then(|me| primary_position(&view, me, polled_at))
             .map(|(position, at)| self.primary_info(&view, view.epoch, position, at));
+        if primary.is_none() && self.config.engine == EngineKind::Mariadb {
+            // Each round starts anew, because only the writes since the last one can follow a promotion.
+            self.replica_sampler = Some(Sampler::start(&self.data_dir).context("cannot watch the binlog")?);
+        }
         self.record_unreported_failures(&view).await;
         self.record_unreplayable(&view).await;
         if !view.stopped {

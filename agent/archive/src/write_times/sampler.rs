@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use regent_sys::fs;
 
 use super::Window;
+use crate::binlog;
 use crate::layout::Extent;
 
 /// The sampling interval. This is the precision of a recovery target on MariaDB.
@@ -18,7 +19,8 @@ const MAX_BUFFERED_WINDOWS: usize = 1 << 18;
 
 /// A handle to the sampling thread. The thread ends when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Sampler(Arc<Mutex<State>>);
+#[non_exhaustive]
+pub struct Sampler(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -32,7 +34,8 @@ struct State {
 }
 
 impl Sampler {
-    pub(crate) fn start(data: &Path) -> std::io::Result<Self> {
+    /// Watches the binlog in the data directory `data`.
+    pub fn start(data: &Path) -> std::io::Result<Self> {
         let state = Arc::new(Mutex::new(State { data_dir: data.to_owned(), ..State::default() }));
         let weak = Arc::downgrade(&state);
         std::thread::Builder::new().name("binlog-times".to_owned()).spawn(move || {
@@ -56,6 +59,28 @@ impl Sampler {
             |window: &Window| Window { from: window.from.max(start) - start, to: window.to.min(end) - start, ..*window };
         windows.iter().take_while(|window| window.from < end).map(relative).collect()
     }
+
+    /// Drops the windows from before a MariaDB replica's promotion, which tell when it applied a transaction and not when that was
+    /// committed. The arguments are those of the epoch's first piece. Uses blocking I/O.
+    pub(crate) fn forget_replicated(&self, extents: &[Extent], mut bytes: &[u8]) {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first_own = None;
+        for extent in extents {
+            let Some((data, rest)) = bytes.split_at_checked(extent.bytes as usize) else { break };
+            let file = file_number(&extent.file).unwrap_or_default();
+            let own = binlog::writer_id(&state.path(file)).ok();
+            for (offset, server) in binlog::mariadb_origins(extent.offset, data) {
+                first_own = (Some(server) == own).then_some(first_own.unwrap_or((file, offset)));
+            }
+            bytes = rest;
+        }
+        let (file, offset) = first_own.unwrap_or((u64::MAX, 0));
+        state.windows.retain(|other, _| *other >= file);
+        if let Some(windows) = state.windows.get_mut(&file) {
+            windows.retain(|window| window.to > offset);
+            windows.iter_mut().for_each(|window| window.from = window.from.max(offset));
+        }
+    }
 }
 
 impl State {
@@ -65,6 +90,10 @@ impl State {
             Some((file, size, after)) => self.record_growth(file, size, after),
             None => self.newest_binlog(),
         };
+        // A clone or a reset has replaced the binlog.
+        if self.last_sample.is_some_and(|(file, size, _)| newest < Some((file, size))) {
+            self.windows.clear();
+        }
         self.last_sample = newest.map(|(file, size)| (file, size, started));
         if self.windows.values().map(Vec::len).sum::<usize>() > MAX_BUFFERED_WINDOWS {
             self.windows.values_mut().for_each(merge_pairs);
@@ -141,5 +170,24 @@ mod tests {
         let ranges = |file| state.windows[&file].iter().map(|window| (window.from, window.to)).collect::<Vec<_>>();
         assert_eq!((ranges(7), ranges(8)), (vec![(3, 8)], vec![(0, 4)]));
         assert!(state.windows.values().flatten().all(|window| (window.after..=window.before).contains(&written)));
+    }
+
+    #[test]
+    fn promoted_replica_keeps_the_write_times_of_its_own_transactions_only() {
+        let event =
+            |kind: u8, server: u32| [&[0; 4][..], &[kind], &server.to_le_bytes(), &20_u32.to_le_bytes(), &[0; 7]].concat();
+        let (format, gtid) = (15, 162);
+        let log = [b"\xfebin".to_vec(), event(format, 2), event(gtid, 1), event(gtid, 2), event(gtid, 2)].concat();
+        let data = tempfile::tempdir().unwrap();
+        std::fs::write(data.path().join("binlog.000001"), &log).unwrap();
+        let kept = |bytes: usize| {
+            let windows = [(4, 30), (30, 64), (64, 84)].map(|(from, to)| Window { from, to, after: 1, before: 2 });
+            let state = State { data_dir: data.path().to_owned(), windows: [(1, windows.into())].into(), ..State::default() };
+            let sampler = Sampler(Arc::new(Mutex::new(state)));
+            let extent = Extent { file: "binlog.000001".to_owned(), offset: 0, bytes: bytes as u64 };
+            sampler.forget_replicated(std::slice::from_ref(&extent), &log[..bytes]);
+            sampler.take(&extent).iter().map(|window| (window.from, window.to)).collect::<Vec<_>>()
+        };
+        assert_eq!((kept(84), kept(44)), (vec![(44, 64), (64, 84)], vec![]));
     }
 }

@@ -92,6 +92,9 @@ impl Archiver {
             self.primary = Some(self.start_primary_tasks(self.history_record(view, id)).await?);
         }
         let Some(tasks) = &mut self.primary else { return Ok(()) };
+        if let Some(sampler) = self.replica_sampler.take() {
+            tasks.shipper.adopt_sampler(primary.reign, sampler);
+        }
         let shipped @ Shipped { gap, .. } = Box::pin(tasks.shipper.round(primary)).await?;
         if gap {
             tasks.rescan();
