@@ -49,7 +49,9 @@ def wait_for_repair(cluster):
 def test_the_span_is_a_gap_and_a_restore_stops_before_the_transaction_or_skips_it(shop, receiver):
     before = write(shop)
     wait_archived(shop)
-    shop.db.sql(UNREPLAYABLE[ENGINE])
+    # One upload is likely to have both, so only its contents tell the time from the transaction.
+    just_before = shop.db.now()
+    shop.db.sql(f"DO SLEEP(0.3); {UNREPLAYABLE[ENGINE]}")
     gtid, after, at, at_s = last_gtid(shop), write(shop), shop.db.now(), float(shop.db.sql("SELECT UNIX_TIMESTAMP(NOW(6))"))
     assert gtid in receiver.wait_for("alert.firing", condition="backup_failing")["data"]["summary"]
     (_, gap_from), (gap_to, _) = wait_for_repair(shop)["window"]
@@ -58,6 +60,7 @@ def test_the_span_is_a_gap_and_a_restore_stops_before_the_transaction_or_skips_i
     for refusal in (error_of(lambda: dry_run(shop, f"--at={at}")), error_of(lambda: shop.ctl("restore", f"--at={at}", "--yes"))):
         assert refusal.count(gtid) == 1 and "--before" in refusal and "--skip-transaction" in refusal
     assert gtid in shop.ctl("restore", f"--at={at}", f"--skip-transaction={gtid}", "--dry-run")
+    assert gtid not in dry_run(shop, f"--at={just_before}")
     restore(shop, before, f"--before={gtid}")
     restore(shop, after, "--latest")
     skipped = [line for line in before if ".orders" not in line] + [line for line in after if ".orders" in line]

@@ -29,9 +29,8 @@ impl TargetTxn {
         let target = parsed
             .filter(|target| !matches!(target, Self::Position(position) if position.is_empty() || Gtid::parse(text).is_none()));
         target.ok_or_else(|| {
-            Reason::InvalidRequest.tag(format!(
-                "'{text}' names no transaction, or several: give the first one to leave out, for example, {example}"
-            ))
+            Reason::InvalidRequest
+                .tag(format!("'{text}' names no transaction, or several: give exactly one, for example, {example}"))
         })
     }
 

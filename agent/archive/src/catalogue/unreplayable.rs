@@ -18,14 +18,14 @@ const CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
 impl Catalogue {
     /// [`Catalogue::window`] without the times that need an unreplayable transaction.
     pub(crate) fn replayable_window(&self) -> Vec<Span> {
-        merge_spans(self.usable_bases().filter_map(|(base, coverage)| self.replayable_span(base, &coverage)))
+        merge_spans(self.usable_bases().map(|(base, coverage)| self.replayable_span(base, &coverage)))
     }
 
-    fn replayable_span(&self, base: &BaseBackup, coverage: &Coverage) -> Option<Span> {
+    fn replayable_span(&self, base: &BaseBackup, coverage: &Coverage) -> Span {
         let pieces = self.lacked_by(base).filter_map(|(_, txn)| self.find_txn_piece(&txn));
-        let Some(index) = pieces.filter(|index| *index < coverage.end).min() else { return Some(coverage.span) };
-        let to = self.lineage[..index].last()?.complete;
-        (coverage.span.from <= to).then_some(Span { to, ..coverage.span })
+        let Some(index) = pieces.filter(|index| *index < coverage.end).min() else { return coverage.span };
+        let from = coverage.span.from;
+        Span { from, to: self.lineage[..index].last().map_or(from, |piece| piece.complete.max(from)) }
     }
 
     /// An unreplayable transaction that the newest base backup lacks. One that a failover has discarded does not count.

@@ -1,11 +1,14 @@
 //! Stores the records of transactions that cannot be replayed, one object each, so that every member and every restore sees them.
 
+use std::path::Path;
+
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use regent_core::Position;
 
 use super::{BackupHistory, Outline, PARALLEL_DOWNLOADS};
-use crate::catalogue::Plan;
+use crate::catalogue::{Plan, RecoveryTarget};
 use crate::error::Error;
-use crate::layout::name;
+use crate::layout::{Piece, name};
 use crate::unreplayable::Unreplayable;
 
 impl BackupHistory {
@@ -20,6 +23,23 @@ impl BackupHistory {
     /// Removes a record that is obsolete, or that a successful replay has disproved.
     pub async fn forget_unreplayable(&self, record: &Unreplayable) -> Result<(), Error> {
         self.repo.delete(&name::unreplayable(&record.transaction)).await
+    }
+
+    /// Whether a restore by `plan` ends before the transaction of `record`. If a target time falls in the transaction's piece, only
+    /// that piece can tell, so the end of the binlog is downloaded into `scratch`.
+    pub async fn ends_before(&self, plan: &Plan, record: &Unreplayable, scratch: &Path) -> Result<bool, Error> {
+        let is_time = matches!(plan.wish, RecoveryTarget::At(_));
+        if !is_time || record.is_in(&plan.reaches) || matches!(plan.position, Position::Postgres(_)) {
+            return Ok(false);
+        }
+        let is_start = |pair: &[Piece]| pair[1].standalone && !record.is_in(&pair[0].reaches);
+        let end = match plan.pieces.windows(2).rposition(is_start) {
+            Some(before) => {
+                Plan { position: plan.pieces[before].reaches.clone(), pieces: plan.pieces[before + 1..].to_vec(), ..plan.clone() }
+            }
+            None => plan.clone(),
+        };
+        Ok(!record.is_in(&self.fetch_log(&end, scratch, &|_| {}).await?.reaches))
     }
 
     /// All readable records, oldest first.

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use watch::{ReplayMonitor, ReplayState, STALL_TIMEOUT};
 
 use super::logins;
-use super::unreplayable::ReplayStopped;
+use super::unreplayable::{ReplayStopped, skip_warning};
 use crate::copy_start::{exit_output, start_copy};
 use crate::progress::ProgressReport;
 
@@ -129,7 +129,7 @@ impl Replay<'_> {
                 bail!(ReplayStopped { failed, engine, follows_skip: !skipped.is_empty() });
             }
             ops.skip_transaction(&failed.id, REQUEST_TIMEOUT).await?;
-            println!("WARNING: transaction {} is skipped, and the restored data lack its changes ({}).", failed.id, failed.error);
+            println!("{}", skip_warning(&failed));
             skipped.push(failed);
             result = await_replay(server, ops, (self.base, &self.log.reaches)).await;
         }

@@ -19,6 +19,15 @@ pub(super) fn refusal(record: &Unreplayable, engine: EngineKind) -> String {
     Reason::ArchiveGap.tag(format!("{record}, and this restore may need it: {}", remedy(engine)))
 }
 
+/// The server has rolled the transaction back, as far as its tables allow.
+pub(super) fn skip_warning(failed: &FailedTransaction) -> String {
+    format!(
+        "WARNING: transaction {} is skipped ({}). InnoDB tables lack all of its changes. MyISAM and Aria tables cannot roll back, \
+         and keep those before the error: check their rows.",
+        failed.id, failed.error
+    )
+}
+
 fn remedy(engine: EngineKind) -> &'static str {
     match engine {
         EngineKind::Postgres => "pass it to --before to stop there, or choose a time after the next base backup",
