@@ -31,7 +31,7 @@ pub(crate) fn apply(body: Value, current: &Settings, engine: EngineKind, merge: 
         merged[STALL_TOLERANCE] = tolerance;
     }
     let settings = parse(&merged)?.for_engine(engine);
-    settings.check().map_err(|unsafe_settings| ActError::Invalid(unsafe_settings.to_string()))?;
+    settings.check_new().map_err(ActError::Invalid)?;
     Ok(settings)
 }
 

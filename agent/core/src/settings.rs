@@ -3,12 +3,14 @@
 //! `chaos/reference/generate.py` copies the settings' doc comments into `docs/reference/configuration.md`.
 
 mod initial;
+mod limits;
 mod timings;
 
 use serde::{Deserialize, Serialize};
 
 pub use crate::compat::names::settings::*;
 pub use initial::InitialSettings;
+pub(crate) use timings::SLOW_FACTOR;
 pub use timings::{DEFAULT_STALL_TOLERANCE_MS, DERIVED_TIMINGS, SUSPENSION_LIMIT};
 
 /// The lowest allowed `max_backlog_ms`. Even a replica that keeps up sometimes has this much backlog.
@@ -49,9 +51,9 @@ pub struct Settings {
     /// at bootstrap.
     #[serde(skip_serializing_if = "is_off")]
     pub stall_tolerance_ms: u64,
-    /// How long a primary may accept writes after sending its last confirmed lease renewal. Minimum 500. Default: derived.
+    /// How long a primary may accept writes after sending its last confirmed lease renewal. From 500 to 600000. Default: derived.
     pub lease_ms: u64,
-    /// Timeout of one call between agents. Minimum 20. Default: derived.
+    /// Time reserved in the lease for one call between agents. A later reply still counts. Minimum 20. Default: derived.
     pub rpc_timeout_ms: u64,
     /// Time reserved for fencing at the end of the lease. Minimum 50. Default: derived.
     pub stop_budget_ms: u64,
@@ -120,11 +122,12 @@ pub struct Failover {
     /// `async` only. Maximum replication lag of a failover candidate, in bytes (PostgreSQL) or transactions (MySQL, MariaDB).
     /// **Set it for MySQL and MariaDB**, where the default allows a million transactions. Default: `1048576`.
     pub max_lag: u64,
-    /// Time allowed for a promotion. While the member's agent responds, it doubles after each consecutive failed promotion, up to
-    /// 16 times this value. Minimum 500. Default: `5000`.
+    /// Time allowed for a promotion, but at least the stall tolerance. A server that answers its probes gets four times as long.
+    /// While the member's agent responds, it doubles after each consecutive failed promotion, up to 16 times. Minimum 500.
+    /// Default: `5000`.
     pub serving_timeout_ms: u64,
     /// How long a restart under `min_interval_ms` may take before Regent fails over. Also how long a failover that may lose
-    /// writes waits for a more advanced member that is still applying transactions. Default: `10000`.
+    /// writes waits for a more advanced member that has stopped making progress. Default: `10000`.
     pub restart_timeout_ms: u64,
     /// How long replicas that still hear from an unreachable primary's server may delay the failover. With a stall
     /// tolerance, they may always delay it until 10 s after the tolerance. Default: `3000`.
@@ -279,7 +282,7 @@ impl Settings {
         if renew.saturating_add(rpc).saturating_add(stop) >= lease {
             return Err(UnsafeSettings::StopOutsideLease { renew, rpc, stop, lease });
         }
-        let election = self.election_max_ms();
+        let election = self.checked_election_ms();
         if !self.survives_election(election) {
             return Err(UnsafeSettings::ElectionOutsideLease { election, renew, rpc, stop, lease });
         }

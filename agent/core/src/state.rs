@@ -412,7 +412,13 @@ impl ClusterState {
     pub fn promotion_timeout(&self) -> Duration {
         let since_last_primary = self.history.iter().rev().take_while(|entry| entry.outcome != Outcome::Served);
         let failures = since_last_primary.filter(|entry| entry.outcome == Outcome::Failed).count();
-        Duration::from_millis(self.settings.failover.serving_timeout_ms) * (1 << failures.min(4))
+        self.settings.serving_timeout() * (1 << failures.min(4))
+    }
+
+    /// The [`Self::promotion_timeout`] of a member that is slow, or whose server keeps answering.
+    #[must_use]
+    pub fn slow_promotion_timeout(&self) -> Duration {
+        self.promotion_timeout() * crate::settings::SLOW_FACTOR
     }
 
     fn can_fail_over(&self) -> bool {

@@ -212,7 +212,7 @@ fn parse_first_id(value: &str) -> Result<u32, Refusal> {
 fn parse_settings(value: &str) -> Result<String, Refusal> {
     let settings: Settings =
         serde_json::from_str(value).map_err(|error| invalid_annotation(SETTINGS, value, error.to_string()))?;
-    settings.check().map_err(|error| invalid_annotation(SETTINGS, value, error.to_string()))?;
+    settings.check_initial().map_err(|error| invalid_annotation(SETTINGS, value, error))?;
     Ok(value.to_owned())
 }
 

@@ -33,6 +33,12 @@ const PROBE_MARGIN_MS: u64 = 1000;
 /// can see what blocks a probe only while the probe is still waiting.
 const PROBE_TIMEOUT_MAX_MS: u64 = 1500;
 
+/// A slow member gets this many times the usual time for a step.
+pub(crate) const SLOW_FACTOR: u32 = 4;
+
+/// Raft's timings stop growing here, so that a leader is always elected within seconds.
+const RAFT_BASE_MAX_MS: u64 = 15_000;
+
 impl Settings {
     /// These settings with a new `stall_tolerance_ms`, and the timings that follow from it.
     #[must_use]
@@ -77,7 +83,41 @@ impl Settings {
     /// The duration from which the Raft heartbeat interval and election timeouts are derived. With a stall tolerance it is
     /// capped, because a failover after a crash may have to wait for an election.
     fn raft_base_ms(&self) -> u64 {
-        if self.tolerates_stalls() { (self.stall_tolerance_ms / 5 * 3).clamp(BASE_LEASE_MS, 15_000) } else { self.lease_ms }
+        self.election_base_ms().min(RAFT_BASE_MAX_MS)
+    }
+
+    fn election_base_ms(&self) -> u64 {
+        if self.tolerates_stalls() {
+            (self.stall_tolerance_ms / 5 * 3).clamp(BASE_LEASE_MS, RAFT_BASE_MAX_MS)
+        } else {
+            self.lease_ms
+        }
+    }
+
+    /// The longest election timeout that the state machine's check assumes. It must not change between releases.
+    pub(super) fn checked_election_ms(&self) -> u64 {
+        self.election_base_ms() / 5
+    }
+
+    /// How late a message or an answer may be before anything is decided without it.
+    #[must_use]
+    pub fn patience(&self) -> Duration {
+        self.tolerance_plus(0).unwrap_or_else(|| self.lease()).max(self.renew_interval() * 3)
+    }
+
+    /// The time allowed for a step that takes at most `usual` on fast members. It grows with the stall tolerance, and while a
+    /// member `is_slow`.
+    #[must_use]
+    pub fn deadline(&self, usual: Duration, is_slow: bool) -> Duration {
+        let tolerance = Duration::from_millis(self.stall_tolerance_ms.max(DEFAULT_STALL_TOLERANCE_MS));
+        let scaled = usual.mul_f64(tolerance.div_duration_f64(Duration::from_millis(DEFAULT_STALL_TOLERANCE_MS)));
+        if is_slow { scaled * SLOW_FACTOR } else { scaled }
+    }
+
+    /// How long the coordinator waits for a step of a member that keeps reporting. It covers that member's own deadline.
+    #[must_use]
+    pub fn slow_step_timeout(&self) -> Duration {
+        self.deadline(Duration::from_millis(DEFAULT_STALL_TOLERANCE_MS), true)
     }
 
     pub(super) fn renew_interval_ms(&self) -> u64 {
@@ -99,6 +139,10 @@ impl Settings {
     /// primary's server.
     pub(crate) fn agent_restart_timeout(&self) -> Option<Duration> {
         self.tolerance_plus(RESTART_MARGIN_MS)
+    }
+
+    pub(crate) fn serving_timeout(&self) -> Duration {
+        Duration::from_millis(self.failover.serving_timeout_ms.max(self.stall_tolerance_ms))
     }
 
     /// The deadline of one health probe on a server that is not overloaded.
@@ -148,7 +192,7 @@ impl Settings {
         self.raft_base_ms() / 5
     }
 
-    /// Deadline of one call between agents.
+    /// The time that the lease reserves for one call between agents.
     #[must_use]
     pub fn rpc_timeout(&self) -> Duration {
         Duration::from_millis(self.rpc_timeout_ms)

@@ -9,7 +9,7 @@ use super::{Config, Me};
 impl Config {
     /// Returns the first problem, with its remedy. [`Config::load`] calls it. Call it yourself on a configuration built in code.
     pub fn check(&self) -> Result<(), String> {
-        self.settings.check().map_err(|error| format!("settings: {error}"))?;
+        self.settings.check_initial().map_err(|error| format!("settings: {error}"))?;
         if self.settings.max_backlog_ms > 0 && self.engine == EngineKind::Postgres {
             return Err(format!("settings: {}", regent_core::settings::THROTTLE_UNSUPPORTED));
         }
