@@ -17,6 +17,7 @@ mod freeze;
 mod housekeeping;
 mod mixed_versions;
 mod outage;
+mod patience;
 mod promotion;
 mod proposal_retry;
 mod renewals;
@@ -69,6 +70,11 @@ pub struct Coordinator {
     pub(crate) replacement: Option<Replacement>,
     pub(crate) lease_renewed_at: Option<(Epoch, Clocks)>,
     signs_of_life: silence::SignsOfLife,
+    network: patience::Network,
+    /// The agent run and the request number of each member's newest report.
+    newest_requests: BTreeMap<MemberId, (u64, u64)>,
+    /// Why this coordinator grants no lease and decides nothing.
+    hold_reason: Option<String>,
     /// Growth of the primary's position per second. It bounds the data loss when commits wait for no replica.
     pub(crate) write_rate: f64,
     pub(crate) promoted_at: Option<(Epoch, Clocks)>,
@@ -123,6 +129,9 @@ impl Coordinator {
             replacement: None,
             lease_renewed_at: None,
             signs_of_life: silence::SignsOfLife::default(),
+            network: patience::Network::default(),
+            newest_requests: BTreeMap::new(),
+            hold_reason: None,
             write_rate: 0.0,
             promoted_at: None,
             promotion_commit_ms: 0.0,
@@ -151,7 +160,7 @@ impl Coordinator {
 
     /// Handles one event and returns the actions to perform, in order.
     pub fn step(&mut self, now: Clocks, input: Input) -> Vec<Output> {
-        self.check_isolation(now);
+        self.discount_isolation(now);
         match input {
             Input::Tick { wall_ms } => self.wall_ms = wall_ms,
             Input::State(state) => self.on_state(now, state),
@@ -166,7 +175,16 @@ impl Coordinator {
         self.outputs.drain(..).collect()
     }
 
+    /// While there is a `reason`, grants no lease and decides nothing, so that writes stop.
+    pub fn hold(&mut self, reason: Option<String>) {
+        self.hold_reason = reason;
+    }
+
     fn decide(&mut self, now: Clocks) {
+        if let Some(reason) = &self.hold_reason {
+            self.status.clone_from(reason);
+            return;
+        }
         if self.state.created.is_none() {
             self.status = "the cluster is not created yet".to_owned();
             return;
@@ -208,7 +226,7 @@ impl Coordinator {
             self.promoted_at = Some((self.state.epoch, now));
             self.promote_sent_at = None;
             self.lease_renewed_at = None;
-            self.signs_of_life = silence::SignsOfLife::default();
+            self.signs_of_life = silence::SignsOfLife::since(now);
             let primary_report = self.state.primary.as_ref().and_then(|primary| self.reports.get(&primary.member));
             self.last_position = primary_report.and_then(|last| Some((last.at, last.report.position.clone()?)));
             self.on_new_epoch(now);

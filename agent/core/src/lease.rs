@@ -14,8 +14,8 @@ use std::time::Duration;
 use crate::ids::{Epoch, Nonce};
 use crate::time::{Clocks, Deadline, with_margin};
 
-/// How many unanswered requests a holder tracks. Grants for older ones are ignored.
-const MAX_PENDING_REQUESTS: usize = 16;
+/// How many unanswered requests a holder tracks. Grants for older ones are ignored. It covers the default lease.
+const MAX_PENDING_REQUESTS: usize = 64;
 
 /// The lease as tracked by the primary.
 #[derive(Clone, Debug, Default)]

@@ -70,6 +70,14 @@ use crate::time::{Clocks, Deadline};
 /// The reason that a primary reports for its step-down in a switchover.
 pub(crate) const DEMOTED: &str = "switchover";
 
+/// Stands in [`Record::vacated_reason`] while a demotion runs, and begins the reason of a step-down that it did not complete.
+pub(crate) const DEMOTING: &str = "interrupted demotion";
+
+/// Whether a primary stepped down for this `reason` because it was being demoted.
+pub(crate) fn is_demotion(reason: &str) -> bool {
+    reason == DEMOTED || reason.starts_with(DEMOTING)
+}
+
 /// The state machine of one member.
 #[derive(Debug)]
 pub struct Member {
@@ -129,8 +137,8 @@ pub struct Member {
     fencing: fencing::Fencing,
     pub(crate) health: Health,
     stalls: health_policy::StallState,
-    /// See [`crate::message::Report::stream_closed`].
-    stream_closed: bool,
+    /// When the replication connection was closed: see [`crate::message::Report::stream_closed`].
+    stream_closed_at: Option<Clocks>,
     silent_primary: silent_primary::SilentPrimary,
     outage: outage::OutageClock,
     pub(crate) status: Option<(Clocks, ServerFacts)>,
@@ -248,7 +256,7 @@ impl Member {
             fencing: fencing::Fencing::default(),
             health: Health::default(),
             stalls: health_policy::StallState::default(),
-            stream_closed: false,
+            stream_closed_at: None,
             silent_primary: silent_primary::SilentPrimary::default(),
             outage: outage::OutageClock::default(),
             status: None,

@@ -33,6 +33,12 @@ const HEARTBEAT_MARGIN: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 /// The wait after a device answers. If one switch had cut off both the peer and the device, the peer answers in this time too.
 const NETWORK_SETTLE_TIME: Duration = Duration::from_secs(2);
 
+/// A longer gap between two steps may have been a suspension of the host.
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
+
+/// The heartbeats of an agent that restarts this often without a Raft quorum do not count, because it withholds its vote.
+const CRASH_LOOP_RESTARTS: u32 = 3;
+
 /// What the two agents tell each other, in both the request and the reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -44,14 +50,25 @@ pub struct Heartbeat {
     is_leaving: bool,
     /// The agent runs, but cannot write its Raft log. That blocks every Raft commit.
     is_disk_stalled: bool,
+    /// Identifies the run of the sender's agent.
+    run: u64,
+    /// How often the requester had been disarmed when it sent the request. It never leaves that agent.
+    #[serde(skip)]
+    disarmings: u64,
 }
 
-/// The proof that the peer has not taken over since this host booted. A restarted agent may reuse it.
+impl Heartbeat {
+    /// Marks this as the reply to `request`. A reply to a request from before a pause does not arm.
+    #[must_use]
+    pub fn answering(self, request: &Self) -> Self {
+        Self { disarmings: request.disarmings, ..self }
+    }
+}
+
+/// Unused. A restarted agent is never armed, because its host may have been suspended while it was down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arming {
-    /// If the same supervisor process still runs, the host has not been off.
     supervisor: Nonce,
-    /// The term of the membership entry on which both members agreed.
     term: u64,
 }
 
@@ -86,6 +103,7 @@ pub enum Input {
 #[non_exhaustive]
 pub enum Output {
     Send(Heartbeat),
+    /// Never emitted.
     Save(Arming),
     /// Ask a device for the peer's power state.
     Check {
@@ -121,13 +139,15 @@ pub struct Fencer {
     devices: Vec<Device>,
     delay: Duration,
     phase: Phase,
-    /// See [`Arming::term`]. `None` until this member may fence.
-    armed_in: Option<u64>,
-    saved: Option<Arming>,
+    /// The peer has not taken over, and cannot do so while this agent keeps running.
+    is_armed: bool,
+    disarmings: u64,
+    /// How often the peer's agent has restarted since the last Raft quorum.
+    peer_restarts: u32,
     /// How long this agent has been running, without its own stalls. All other times here are readings of it, so a host that was
     /// paused does not blame its peer.
     uptime: Duration,
-    last_step: Option<Clocks>,
+    last_step: Option<(Clocks, u64)>,
     sent_at: Option<Duration>,
     heard_at: Duration,
     replied_at: Duration,
@@ -139,8 +159,8 @@ pub struct Fencer {
 impl Fencer {
     /// `delay` is the primary's head start when both members try to fence.
     #[must_use]
-    pub fn new(peer: MemberId, device_names: Vec<String>, delay: Duration, saved: Option<Arming>) -> Self {
-        Self { peer, devices: device_names.into_iter().map(Device::new).collect(), delay, saved, ..Self::default() }
+    pub fn new(peer: MemberId, device_names: Vec<String>, delay: Duration, _unused: Option<Arming>) -> Self {
+        Self { peer, devices: device_names.into_iter().map(Device::new).collect(), delay, ..Self::default() }
     }
 
     #[must_use]
@@ -150,19 +170,17 @@ impl Fencer {
 
     /// Handles one event. It needs a tick at least once per [`HEARTBEAT_INTERVAL`].
     pub fn step(&mut self, own: &Observation, input: Input) -> Vec<Output> {
-        let elapsed = self.last_step.replace(own.now).map_or(Duration::ZERO, |last| own.now.at_least_since(last));
-        self.uptime += elapsed.min(HEARTBEAT_MARGIN);
+        self.advance_time(own);
         match input {
             Input::Tick => self.send_heartbeat(own),
             // A primary cannot renew its lease with a peer that calls but cannot be called, as behind a one-way firewall.
             Input::Request(_) if own.primary == Some(own.me) && self.uptime - self.replied_at > own.tolerance * 2 => {}
-            Input::Request(heartbeat) => self.on_heartbeat(heartbeat),
+            Input::Request(heartbeat) => self.on_heartbeat(own, heartbeat),
             Input::Reply(heartbeat) => {
                 self.replied_at = self.uptime;
-                if !heartbeat.is_fencing && heartbeat.voters == own.voters && own.voters.is_known() {
-                    self.armed_in.get_or_insert(own.voters.term);
-                }
-                self.on_heartbeat(heartbeat);
+                let is_current = heartbeat.disarmings == self.disarmings && heartbeat.voters == own.voters;
+                self.is_armed |= is_current && !heartbeat.is_fencing && own.voters.is_known();
+                self.on_heartbeat(own, heartbeat);
             }
             Input::CheckDevices => self.devices.iter_mut().for_each(Device::check_soon),
             Input::DeviceAnswered { id, result } => self.on_device_answer(id, &result),
@@ -172,7 +190,6 @@ impl Fencer {
             // This member could not take over, and the peer's disk may be on the same storage.
             self.end_suspicion();
         }
-        self.load_or_save_arming(own);
         self.check_devices(own);
         self.power_off_when_due(own);
         std::mem::take(&mut self.outputs)
@@ -183,10 +200,12 @@ impl Fencer {
         Heartbeat {
             voters: own.voters.clone(),
             has_devices: !self.devices.is_empty(),
-            is_armed: self.armed_in.is_some(),
+            is_armed: self.is_armed,
             is_fencing: self.phase != Phase::Watching,
             is_leaving: own.is_leaving,
             is_disk_stalled: own.is_disk_stalled,
+            run: own.run,
+            disarmings: self.disarmings,
         }
     }
 
@@ -219,7 +238,7 @@ impl Fencer {
     /// Whether this member would continue alone once its peer is off.
     #[must_use]
     pub fn may_take_over(&self, own: &Observation) -> bool {
-        self.armed_in.is_some() && self.needs_peer(own) && own.rank.is_ok()
+        self.is_armed && self.needs_peer(own) && own.rank.is_ok()
     }
 
     fn needs_peer(&self, own: &Observation) -> bool {
@@ -237,8 +256,36 @@ impl Fencer {
         }
     }
 
-    fn on_heartbeat(&mut self, heartbeat: Heartbeat) {
-        if !heartbeat.is_disk_stalled {
+    /// Some fence devices report a suspended VM as off, so the peer may have taken over during a pause. A guest's monotonic clocks
+    /// may stand still meanwhile, and only its wall clock jumps.
+    fn advance_time(&mut self, own: &Observation) {
+        let Some((before, wall_ms)) = self.last_step.replace((own.now, own.wall_ms)) else { return };
+        self.uptime += own.now.at_least_since(before).min(HEARTBEAT_MARGIN);
+        if own.now.at_most_since(before).max(Duration::from_millis(own.wall_ms.saturating_sub(wall_ms))) > PAUSE_THRESHOLD {
+            self.disarm();
+        }
+    }
+
+    fn disarm(&mut self) {
+        (self.is_armed, self.disarmings) = (false, self.disarmings + 1);
+        self.cancel_power_off();
+    }
+
+    fn cancel_power_off(&mut self) {
+        if let Phase::PoweringOff { .. } = self.phase {
+            self.phase = Phase::Watching;
+            self.outputs.push(Output::CancelPowerOff);
+        }
+    }
+
+    fn on_heartbeat(&mut self, own: &Observation, heartbeat: Heartbeat) {
+        if heartbeat.voters.sole_voter() == Some(self.peer) && heartbeat.voters.term > own.voters.term {
+            // This member was paused without noticing.
+            self.disarm();
+        }
+        let has_restarted = self.last_heartbeat.as_ref().is_some_and(|before| before.run != heartbeat.run);
+        self.peer_restarts = if own.has_quorum { 0 } else { self.peer_restarts + u32::from(has_restarted) };
+        if !heartbeat.is_disk_stalled && self.peer_restarts < CRASH_LOOP_RESTARTS {
             self.end_suspicion();
             self.devices.iter_mut().for_each(Device::on_peer_alive);
         }
@@ -249,23 +296,8 @@ impl Fencer {
         if self.suspects_peer() {
             self.devices.iter_mut().for_each(Device::reset);
         }
-        if let Phase::PoweringOff { .. } = self.phase {
-            self.phase = Phase::Watching;
-            self.outputs.push(Output::CancelPowerOff);
-        }
+        self.cancel_power_off();
         self.heard_at = self.uptime;
-    }
-
-    fn load_or_save_arming(&mut self, own: &Observation) {
-        let Some(supervisor) = own.supervisor else { return };
-        // An agent crash can lose the Raft entries on which the arming was based, so compare the term.
-        let is_valid = |saved: &Arming| saved.supervisor == supervisor && saved.term <= own.voters.term;
-        self.armed_in = self.armed_in.or_else(|| self.saved.filter(is_valid).map(|saved| saved.term));
-        if let Some(arming) = self.armed_in.map(|term| Arming { supervisor, term })
-            && self.saved.replace(arming) != Some(arming)
-        {
-            self.outputs.push(Output::Save(arming));
-        }
     }
 
     /// Checks all devices at once, so that an unreachable one does not delay its fallback.
@@ -274,7 +306,7 @@ impl Fencer {
         for (index, device) in self.devices.iter_mut().enumerate() {
             if self.phase == Phase::Watching && device.needs_check(self.uptime, is_urgent) {
                 self.last_id += 1;
-                device.begin_check(self.last_id, is_urgent);
+                device.begin_check(self.last_id, self.uptime, is_urgent);
                 self.outputs.push(Output::Check { id: self.last_id, device: index });
             }
         }
@@ -285,7 +317,7 @@ impl Fencer {
         let is_due = |device: &Device| {
             device.usable_since().is_some_and(|(since, power)| {
                 // A peer that is already off cannot fence this member, so it needs no head start.
-                let delay = if power == Power::Off { Duration::ZERO } else { self.delay * rank };
+                let delay = if power == Power::Off { Duration::ZERO } else { self.delay.max(device.power_off_time()) * rank };
                 self.uptime >= (self.heard_at + own.timeout(self.silence())).max(since + NETWORK_SETTLE_TIME) + delay
             })
         };

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::choice::enough_answers;
-use super::replacement::{ANSWER_TIMEOUT, Replacement, SWITCHOVER_TIMEOUT, TimedAnswer};
+use super::replacement::{Replacement, SWITCHOVER_TIMEOUT, TimedAnswer};
 use super::{Candidate, Coordinator, Verdict, choose};
 use crate::ids::MemberId;
-use crate::message::{FrozenAnswer, Ineligible, ServerStatus};
-use crate::state::SyncMode;
+use crate::message::{FrozenAnswer, Ineligible, Report, ServerStatus};
+use crate::state::{PromotionReason, SyncMode};
 use crate::time::Clocks;
 
 impl Coordinator {
@@ -40,7 +40,7 @@ impl Coordinator {
             self.await_restored(now, lease_expired);
             return;
         }
-        if self.state.sync.mode == SyncMode::Async && !self.async_wait_ended(now, lease_expired) {
+        if self.state.sync.mode == SyncMode::Async && (!lease_expired || self.awaits_answers(now)) {
             return;
         }
         if self.state.sync.mode != SyncMode::Sync {
@@ -50,11 +50,13 @@ impl Coordinator {
         let candidates = self.candidates(now, replacement);
         let verdict = choose(&self.state, &candidates, replacement.target, self.primary_position());
         let wait_for_target = replacement.target.filter(|to| *to != replacement.former_primary).is_some_and(|to| {
-            (!self.has_caught_up(to) || replacement.is_applying(to))
-                && !replacement.member_refusals.contains_key(&to)
-                && now.at_least_since(replacement.started) < SWITCHOVER_TIMEOUT
+            let is_applying = replacement.is_applying(to) && !replacement.member_refusals.contains_key(&to);
+            self.awaits_answer(now, to) || (is_applying && self.idle_time(now, replacement) < self.deadline(SWITCHOVER_TIMEOUT))
         });
         match verdict {
+            Verdict::Refuse(_) if replacement.reason == PromotionReason::Switchover && self.awaits_answers(now) => {
+                "switchover: waiting for the replicas' positions".clone_into(&mut self.status);
+            }
             Verdict::Appoint { .. } if wait_for_target => {}
             Verdict::Appoint { member, counted } => {
                 if let Some(replacement) = self.replacement.as_mut() {
@@ -88,16 +90,18 @@ impl Coordinator {
         format!(". Starting {former} loses nothing. Only if its data are permanently lost: regentctl failover --allow-data-loss")
     }
 
-    /// Whether the wait for a possibly more advanced member has timed out.
+    /// Whether the wait for a possibly more advanced member has timed out. It starts again while that member applies its backlog.
     pub(super) fn candidate_wait_expired(&self, now: Clocks, replacement: &Replacement) -> bool {
-        now.at_least_since(replacement.started) > Duration::from_millis(self.state.settings.failover.restart_timeout_ms)
+        let since = replacement.started.max_with(replacement.applied_at);
+        now.at_least_since(since) > Duration::from_millis(self.state.settings.failover.restart_timeout_ms)
     }
 
     /// All members that answered. A member that lacks the old primary's last write is ineligible, but its position is still
     /// compared.
     pub(super) fn candidates(&self, now: Clocks, replacement: &Replacement) -> BTreeMap<MemberId, Candidate> {
         let reason = || Ineligible::For("did not reach the old primary's last write".to_owned());
-        let if_behind = |id: &MemberId| (!self.has_caught_up(*id)).then(reason);
+        let is_unproven = self.needs_former_primary(now, replacement);
+        let if_behind = |id: &MemberId| (is_unproven || !self.has_caught_up(*id)).then(reason);
         let expired = self.candidate_wait_expired(now, replacement);
         let no_writes = self.former_primary_never_served(now, replacement);
         let candidate = |(id, timed): (&MemberId, &TimedAnswer)| {
@@ -169,15 +173,15 @@ impl Coordinator {
         }
     }
 
-    /// Whether a failover in `async` mode may choose a candidate: the old lease has expired, and every replica that still reports
-    /// has answered or refused, or the wait for them has timed out.
-    fn async_wait_ended(&self, now: Clocks, lease_expired: bool) -> bool {
-        let Some(replacement) = self.replacement.as_ref() else { return false };
-        let waiting = self
-            .state
-            .databases()
-            .filter(|(id, _)| *id != replacement.former_primary && !replacement.answers.contains_key(id))
-            .any(|(id, _)| self.fresh_report(now, id).is_some() && !replacement.member_refusals.contains_key(&id));
-        lease_expired && (!waiting || now.at_least_since(replacement.started) > ANSWER_TIMEOUT)
+    /// Whether only the old primary is known to have all its writes, after an `async` switchover that left no final position. It
+    /// is then promoted again, unless its member is lost or its server does not start.
+    fn needs_former_primary(&self, now: Clocks, replacement: &Replacement) -> bool {
+        let former = replacement.former_primary;
+        let runs =
+            |report: &Report| matches!(report.server, ServerStatus::Starting | ServerStatus::Running) && !report.wants_reclone;
+        let may_return = self.is_present(now, former)
+            && self.state.members.get(&former).is_some_and(|info| !info.tags.nofailover)
+            && (self.present_report(now, former).is_some_and(runs) || !self.candidate_wait_expired(now, replacement));
+        self.state.sync.mode == SyncMode::Async && replacement.is_planned() && replacement.final_position.is_none() && may_return
     }
 }

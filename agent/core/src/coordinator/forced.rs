@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Coordinator;
-use super::replacement::{ANSWER_TIMEOUT, Replacement, Stage};
+use super::replacement::{ORDER_RETRY, Replacement, Stage};
 use crate::ids::MemberId;
 use crate::message::{FrozenAnswer, Ineligible};
 use crate::state::Switchover;
@@ -37,7 +37,8 @@ impl Coordinator {
     pub(super) fn force_promotion(&mut self, now: Clocks) {
         let Some(replacement) = self.replacement.as_ref() else { return };
         let waited = now.at_least_since(replacement.started);
-        if waited < ANSWER_TIMEOUT {
+        if replacement.target.is_none() && (waited < ORDER_RETRY || self.awaits_answers(now)) {
+            "forced failover: waiting for the replicas' positions".clone_into(&mut self.status);
             return;
         }
         let member = match replacement.target {
@@ -52,7 +53,7 @@ impl Coordinator {
                 None => "no replica that is eligible for promotion has answered".to_owned(),
             };
             self.status = format!("forced failover: {reason}");
-            if waited > FORCED_TIMEOUT {
+            if waited > self.deadline(FORCED_TIMEOUT) {
                 self.abort_switchover(now, &reason);
             }
             return;

@@ -91,6 +91,7 @@ impl Coordinator {
             Some(Answer::Refused { reason }) => {
                 replacement.member_refusals.insert(from, reason);
             }
+            None if from == replacement.former_primary => replacement.demote_lost_at = Some(now),
             _ => {}
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::choice::enough_answers;
 use super::{Coordinator, Output};
 use crate::ids::MemberId;
-use crate::message::{Order, Role, ServerStatus};
+use crate::message::{Order, Report, Role, ServerStatus};
 use crate::retry::{self, Policy};
 use crate::state::{Phase, Primary, PromotionReason, SyncMode};
 use crate::time::Clocks;
@@ -91,7 +91,9 @@ impl Coordinator {
     fn move_leadership(&mut self, now: Clocks, primary: MemberId) {
         let just_sent = self.leadership_transfer_sent_at.is_some_and(|at| now.at_least_since(at) < LEADERSHIP_TRANSFER_RETRY);
         let just_promoted = self.promoted_at.is_some_and(|(_, at)| now.at_least_since(at) < LEADERSHIP_TRANSFER_DELAY);
+        let is_blocked = self.fresh_report(now, primary).is_some_and(|report| report.write_obstacle.is_some());
         if self.me != primary
+            || is_blocked
             || just_sent
             || just_promoted
             || now.at_least_since(self.elected_at) < self.state.settings.suspicion_timeout()
@@ -99,7 +101,9 @@ impl Coordinator {
             return;
         }
         let stays = |id: &MemberId| *id != primary && !self.state.retiring.contains(id);
-        let is_eligible = |id: &MemberId| stays(id) && self.fresh_report(now, *id).is_some_and(|report| !report.leaving);
+        // An election costs flushes, which a replica with a slow disk needs for attaching to its new primary.
+        let is_settled = |report: &Report| !report.leaving && report.receiver.is_none_or(|receiver| receiver.connected);
+        let is_eligible = |id: &MemberId| stays(id) && self.fresh_report(now, *id).is_some_and(is_settled);
         // Choose the member that reported last, because the report of a member that has just died still counts as fresh.
         let newest =
             self.reports.iter().filter(|(id, _)| is_eligible(id)).min_by_key(|(id, last)| (now.at_least_since(last.at), **id));
@@ -125,7 +129,7 @@ impl Coordinator {
                 None => Some((PromotionReason::Switchover, request.reason)),
                 Some(reason) => {
                     let (_, since) = *self.switchover_blocked.get_or_insert((request.id, now));
-                    if now.at_least_since(since) > SWITCHOVER_BLOCKED_TIMEOUT {
+                    if now.at_least_since(since) > self.deadline(SWITCHOVER_BLOCKED_TIMEOUT) {
                         self.abort_switchover(now, &reason);
                     }
                     None

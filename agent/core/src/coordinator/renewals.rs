@@ -19,11 +19,18 @@ const MAX_SWITCHOVER_LAG: Duration = Duration::from_millis(2500);
 
 impl Coordinator {
     pub(super) fn on_renew(&mut self, now: Clocks, token: u64, renew: Renew) {
-        let Renew { from, request, nonce, lease_for, report, .. } = renew;
+        let Renew { from, incarnation, request, nonce, lease_for, report } = renew;
         if self.state.is_removed(from) {
             self.reply(token, RenewReply::Denied { request, reason: format!("{from} was removed from the cluster") });
             return;
         }
+        let is_overtaken = self.newest_requests.get(&from).is_some_and(|newest| newest.0 == incarnation && newest.1 > request);
+        if is_overtaken {
+            self.reply(token, RenewReply::Denied { request, reason: "a newer request has arrived first".to_owned() });
+            return;
+        }
+        self.newest_requests.insert(from, (incarnation, request));
+        self.record_apply_progress(now, from, &report);
         self.record_write_rate(now, from, &report);
         self.record_primary_position(now, from, &report);
         self.correct_loss_estimate(from, &report);
@@ -115,6 +122,9 @@ impl Coordinator {
     }
 
     pub(super) fn may_grant(&self, now: Clocks, from: MemberId, epoch: Epoch, nonce: crate::ids::Nonce) -> Result<(), String> {
+        if let Some(reason) = &self.hold_reason {
+            return Err(reason.clone());
+        }
         if !self.state.is_primary_in(from, epoch) {
             return Err(format!("{from} is not the primary of {epoch}, or has stepped down"));
         }

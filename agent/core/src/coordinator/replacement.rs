@@ -14,6 +14,7 @@ use std::time::Duration;
 use super::{Coordinator, Output};
 use crate::Reason;
 use crate::ids::{Ballot, Epoch, MemberId};
+use crate::member;
 use crate::message::{FrozenAnswer, Order};
 use crate::position::Position;
 use crate::state::{Command, Phase, PromotionReason};
@@ -21,11 +22,11 @@ use crate::time::Clocks;
 
 /// An unanswered or refused order is repeated at this interval.
 pub(super) const ORDER_RETRY: Duration = Duration::from_millis(200);
-/// How long to wait for more members to answer before choosing a candidate. It applies in `async` mode, in a forced failover and
-/// in a standby cluster's cutover. In a failover it counts from the failover's start.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
-/// A switchover's demotion and catch-up must be done in this time, else it is rolled back.
+/// A switchover is rolled back if its demotion or its catch-up shows no progress for this long.
 pub(super) const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A demotion has three steps, each with a deadline of its own: the preparation, the end of writes and the shutdown.
+const DEMOTION_STEPS: u32 = 3;
 
 /// A failover or switchover in progress.
 #[derive(Debug)]
@@ -49,6 +50,10 @@ pub(crate) struct Replacement {
     pub(crate) member_refusals: BTreeMap<MemberId, String>,
     pub(crate) freeze_sent_at: BTreeMap<MemberId, Clocks>,
     pub(crate) freezing_since: Clocks,
+    /// When a replica that is not ready yet last reported a smaller backlog.
+    pub(crate) applied_at: Option<Clocks>,
+    /// When the order to demote was found to have no answer.
+    pub(crate) demote_lost_at: Option<Clocks>,
     pub(crate) phases_ms: BTreeMap<String, f64>,
     pub(crate) phase_started: Clocks,
     pub(crate) no_candidate_reason: String,
@@ -81,6 +86,11 @@ impl Replacement {
     /// Whether `member` is the old primary and gets no more leases. It still gets them while a switchover demotes it.
     pub(super) fn denies_lease(&self, member: MemberId) -> bool {
         member == self.former_primary && self.stage != Stage::Demoting
+    }
+
+    /// Whether the old primary stopped for a switchover, even if its request has ended since.
+    pub(super) fn is_planned(&self) -> bool {
+        self.reason == PromotionReason::Switchover || (!self.forced && member::is_demotion(&self.message))
     }
 
     /// Whether nothing irreversible has happened, so that a primary that was only unreachable may stay.
@@ -151,6 +161,8 @@ impl Coordinator {
             member_refusals: BTreeMap::new(),
             freeze_sent_at: BTreeMap::new(),
             freezing_since: now,
+            applied_at: None,
+            demote_lost_at: None,
             phases_ms: BTreeMap::from([("detect".to_owned(), millis(detect))]),
             phase_started: now,
             no_candidate_reason: String::new(),
@@ -201,13 +213,22 @@ impl Coordinator {
     }
 
     fn watch_demotion(&mut self, now: Clocks) {
+        let Some(replacement) = self.replacement.as_ref() else { return };
+        let (former, epoch) = (replacement.former_primary, replacement.epoch);
+        self.status = format!("switchover: blocking writes on {former}");
+        let is_demoting = self.present_report(now, former).is_some_and(|report| report.vacated < epoch);
+        let timeout = if is_demoting { self.state.settings.slow_step_timeout() * DEMOTION_STEPS } else { SWITCHOVER_TIMEOUT };
         let Some(replacement) = self.replacement.as_mut() else { return };
-        self.status = format!("switchover: blocking writes on {}", replacement.former_primary);
-        if now.at_least_since(replacement.started) > SWITCHOVER_TIMEOUT {
+        if now.at_least_since(replacement.started) > timeout {
             // The primary may have stopped writes and its answer been lost, so its epoch must end now.
             replacement.stage = Stage::Freezing;
             replacement.freezing_since = now;
             self.log("switchover: the old primary did not answer; failing over".to_owned());
+        } else if replacement.demote_lost_at.take_if(|at| now.at_least_since(*at) >= ORDER_RETRY).is_some() {
+            // A member takes a newer ballot for the same demotion, as from a new leader.
+            self.ballot = self.ballot.next();
+            replacement.ballot = self.ballot;
+            self.outputs.push_back(Output::Send { to: former, order: Order::Demote { ballot: self.ballot, epoch } });
         }
     }
 
@@ -217,7 +238,7 @@ impl Coordinator {
         replacement.end_phase("fence", now);
         // Record the final position even after the switchover's timeout, because a planned change must lose nothing in any mode.
         // Replicas that froze before this position are then ineligible, and the old primary is promoted again.
-        if replacement.reason == PromotionReason::Switchover && replacement.final_position.is_none() {
+        if replacement.is_planned() && replacement.final_position.is_none() {
             replacement.final_position = position;
         }
         if replacement.stage == Stage::Demoting {

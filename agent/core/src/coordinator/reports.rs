@@ -8,8 +8,8 @@ use crate::message::{Report, Role};
 use crate::position::Position;
 use crate::time::Clocks;
 
-/// A report counts as fresh for this many renew intervals.
-const FRESH_INTERVALS: u32 = 3;
+/// A report counts as fresh for this many renew intervals, unless members are slow.
+pub(super) const FRESH_INTERVALS: u32 = 3;
 
 #[derive(Clone, Debug)]
 pub struct LastReport {
@@ -24,7 +24,9 @@ pub struct LastReport {
 
 impl Coordinator {
     pub(crate) fn is_fresh(&self, now: Clocks, last: &LastReport) -> bool {
-        now.at_least_since(last.at) < self.state.settings.renew_interval() * FRESH_INTERVALS
+        let settings = &self.state.settings;
+        now.at_least_since(last.at)
+            < if self.network.is_slow { settings.patience() } else { settings.renew_interval() * FRESH_INTERVALS }
     }
 
     pub(crate) fn fresh_report(&self, now: Clocks, member: MemberId) -> Option<&Report> {

@@ -58,7 +58,8 @@ impl Coordinator {
         let former = replacement.former_primary;
         let rollback = replacement.reason == PromotionReason::Switchover;
         let delay = if rollback || self.state.is_starting() { ROLLBACK_DELAY } else { RESTART_DELAY };
-        let early = now.at_least_since(replacement.freezing_since) < delay && !skip_wait;
+        let waited = if rollback { self.idle_time(now, replacement) } else { now.at_least_since(replacement.freezing_since) };
+        let early = waited < delay && !skip_wait;
         if !lease_expired || early || self.state.members.get(&former).is_none_or(|info| info.tags.nofailover) {
             return;
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use super::choice::enough_answers;
 use super::housekeeping::PROMOTE_RETRY;
-use super::replacement::{ANSWER_TIMEOUT, Stage};
+use super::replacement::{ORDER_RETRY, Stage};
 use super::{Coordinator, Output};
 use crate::ids::{EngineKind, MemberId};
 use crate::message::{Ineligible, Report, Role, ServerStatus};
@@ -159,19 +159,22 @@ impl Coordinator {
         }
     }
 
-    fn fence_timeout(&self) -> Duration {
-        if self.state.engine() == Some(EngineKind::Postgres) { SHUTDOWN_TIMEOUT } else { FENCE_TIMEOUT }
+    fn fence_timeout(&self, is_working: bool) -> Duration {
+        let usual = if self.state.engine() == Some(EngineKind::Postgres) { SHUTDOWN_TIMEOUT } else { FENCE_TIMEOUT };
+        self.state.settings.deadline(usual, is_working)
     }
 
     pub(super) fn drive_cutover(&mut self, now: Clocks) {
         let Some(replacement) = self.replacement.as_ref() else { return };
         let waited = now.at_least_since(replacement.started);
+        // While the order is under way, its own deadlines apply, which grow for a slow source that answers.
+        let is_working = replacement.demote_lost_at.is_none()
+            && self.present_report(now, MemberId::SOURCE).is_some_and(|report| report.server == ServerStatus::Running);
+        let fence_timeout = self.fence_timeout(is_working);
         let lost = replacement.forced && !replacement.stepped_down;
         match replacement.stage {
             Stage::Promoting { .. } => "waiting for Raft to commit the promotion".clone_into(&mut self.status),
-            Stage::Demoting if waited > self.fence_timeout() => {
-                self.roll_back_cutover(now, "the source server was not fenced in time")
-            }
+            Stage::Demoting if waited > fence_timeout => self.roll_back_cutover(now, "the source server was not fenced in time"),
             Stage::Demoting => "cutover: blocking writes on the source server".clone_into(&mut self.status),
             Stage::Freezing if lost && self.source_is_back(now) => {
                 self.abort_switchover(now, "the source server responds, so data loss is avoidable: cut over without --lost");
@@ -213,11 +216,8 @@ impl Coordinator {
             .iter()
             .filter(|(id, candidate)| candidate.unfit.is_none() && is_eligible(id) && to.is_none_or(|to| to == **id))
             .max_by_key(|(id, candidate)| (candidate.position.amount(), !candidate.outruns, priority(id), Reverse(**id)));
-        let is_pending = |id: MemberId| !replacement.answers.contains_key(&id) && !replacement.member_refusals.contains_key(&id);
-        let awaits_others = self
-            .state
-            .databases()
-            .any(|(id, _)| replacement.is_applying(id) || (is_pending(id) && self.fresh_report(now, id).is_some()));
+        // Only a forced cutover can pass over a member with more data. Otherwise each candidate has the final position.
+        let awaits_others = self.awaits_answers(now) && ((forced && to.is_none()) || successor.is_none() || waited < ORDER_RETRY);
         // A forced cutover without a named target waits for a more advanced member that is still applying transactions. After a
         // timeout, that member is marked ineligible.
         let applier_is_ahead = |position: &Position| {
@@ -226,7 +226,7 @@ impl Coordinator {
             forced && to.is_none() && appliers.any(|(_, candidate)| candidate.position.amount() > position.amount())
         };
         match successor.map(|(id, candidate)| (*id, candidate.position.clone())) {
-            Some(_) if awaits_others && waited < ANSWER_TIMEOUT => {}
+            Some(_) if awaits_others => {}
             Some((_, position)) if applier_is_ahead(&position) => {
                 "cutover: the most advanced member is still applying transactions".clone_into(&mut self.status);
             }
@@ -234,7 +234,7 @@ impl Coordinator {
                 let counted: BTreeSet<MemberId> = candidates.keys().copied().collect();
                 self.propose_promotion(now, successor, counted, Some(position), forced);
             }
-            None if waited < CATCH_UP_TIMEOUT => {
+            None if awaits_others || self.idle_time(now, replacement) < self.deadline(CATCH_UP_TIMEOUT) => {
                 "cutover: members are receiving the source server's last writes".clone_into(&mut self.status)
             }
             None => {
@@ -256,7 +256,8 @@ impl Coordinator {
             return false;
         };
         let successor = self.pending_switchover().map(|request| request.heir.clone()).filter(|successor| !successor.is_empty());
-        let in_time = replacement.stepped_down && now.at_least_since(replacement.freezing_since) < CATCH_UP_TIMEOUT;
+        let in_time =
+            replacement.stepped_down && now.at_least_since(replacement.freezing_since) < self.deadline(CATCH_UP_TIMEOUT);
         let (Some(successor), Some(position), true) = (successor, replacement.final_position.clone(), in_time) else {
             if let Some(replacement) = self.replacement.as_mut() {
                 replacement.target = None;

@@ -1,11 +1,9 @@
 //! Detects the conditions that require a new primary.
 
-use std::time::Duration;
-
 use super::Coordinator;
 use crate::Reason;
 use crate::member::DEMOTED;
-use crate::message::{Notice, NoticeKind};
+use crate::message::{Notice, NoticeKind, Report, Role, ServerStatus};
 use crate::state::{Phase, PromotionReason};
 use crate::time::Clocks;
 
@@ -48,7 +46,6 @@ impl Coordinator {
     /// Why the primary must be replaced, if it must.
     pub(super) fn reason_to_replace(&mut self, now: Clocks) -> Option<(PromotionReason, String)> {
         let primary = self.state.primary.clone()?;
-        let settings = self.state.settings.clone();
         if primary.member.is_source() {
             return self.cutover_trigger(now, &primary);
         }
@@ -74,11 +71,14 @@ impl Coordinator {
         }
         if primary.phase == Phase::Appointed {
             let since = self.promoted_at.filter(|(epoch, _)| *epoch == primary.epoch).map_or(self.elected_at, |(_, at)| at);
-            // `promotion_timeout` grows after failed promotions, to give a slow member more time. A member that does not report
-            // gets only the configured timeout.
-            let timeout = match self.fresh_report(now, primary.member) {
+            let is_working = |report: &Report| {
+                matches!(report.role, Role::Promoting | Role::Primary) && report.server == ServerStatus::Running
+            };
+            // The timeout grows for a slow member, but not for one that does not report.
+            let timeout = match self.present_report(now, primary.member) {
+                Some(report) if self.network.is_slow || is_working(report) => self.state.slow_promotion_timeout(),
                 Some(_) => self.state.promotion_timeout(),
-                None => Duration::from_millis(settings.failover.serving_timeout_ms),
+                None => self.state.settings.serving_timeout(),
             };
             let timed_out = now.at_least_since(since) > timeout;
             return timed_out

@@ -18,6 +18,7 @@ impl Member {
             self.update_receiver_sync_version();
             self.check_incarnation();
             self.handle_mismatch();
+            self.watch_blocked_reclone(now);
             self.drive_planned_restart(now);
             if self.running_op.is_none()
                 && self.supervisor.is_some()
@@ -119,7 +120,11 @@ impl Member {
                 ready.then_some(Op::Promote { required_acks: *required_acks, timeline: self.timeline })
             }
             (Goal::Demote { epoch, prepared, .. }, ServerMode::Serving(live)) if live == *epoch => {
-                Some(if *prepared { Op::Demote } else { Op::PrepareStop })
+                if *prepared {
+                    self.is_durable(self.goal_seq).then_some(Op::Demote)
+                } else {
+                    Some(Op::PrepareStop)
+                }
             }
             (Goal::Demote { .. }, _) => None,
             (Goal::Follow { epoch, primary }, mode) => {

@@ -62,7 +62,7 @@ impl Member {
                 self.reclone.limiter = super::backoff::CloneLimiter::default();
                 self.request_reclone("requested", false);
             }
-            Input::Unusable { reason, may_wait } => self.request_reclone(&reason, may_wait),
+            Input::Unusable { reason, may_wait } => self.request_reclone_after_failed_start(&reason, may_wait),
             Input::Differs { table } => self.record_mismatch(table),
             Input::Leave { patience } => self.request_shutdown(now, patience),
         }

@@ -29,6 +29,8 @@ pub(super) struct StallState {
     timer_reset_at: Option<Clocks>,
     /// How many times in a row this member has killed its server for being unhealthy while it was a replica.
     replica_kills: u32,
+    /// When clients were last known to have used up a resource of the server.
+    exhausted_at: Option<Clocks>,
 }
 
 impl Member {
@@ -74,6 +76,11 @@ impl Member {
         }
     }
 
+    /// Notes that probes fail because clients have used up a resource of the server. No restart or failover would help.
+    pub fn on_resource_exhausted(&mut self, now: Clocks) {
+        (self.stalls.timer_reset_at, self.stalls.exhausted_at) = (Some(now), Some(now));
+    }
+
     /// Restarts the server's health timeout, and the timeouts for missing replicas.
     pub(super) fn restart_timers(&mut self, now: Clocks) {
         self.stalls.timer_reset_at = Some(now);
@@ -81,11 +88,14 @@ impl Member {
     }
 
     /// Whether the probes only time out, and the server has made progress within `stall_tolerance_ms`. Also `true` while the
-    /// server is overloaded.
+    /// server is overloaded, or its clients have used up a resource.
     pub(super) fn is_only_slow(&self, now: Clocks) -> bool {
         let settings = &self.state.settings;
         let tolerated = self.health.overdue(now, Duration::from_millis(settings.stall_tolerance_ms)).is_none();
-        self.health.overload_timeout(now).is_some() || (tolerated && self.health.only_times_out(settings.probe_timeout()))
+        let is_exhausted = self.stalls.exhausted_at.is_some_and(|at| now.at_least_since(at) < self.health_budget());
+        is_exhausted
+            || self.health.overload_timeout(now).is_some()
+            || (tolerated && self.health.only_times_out(settings.probe_timeout()))
     }
 
     pub(super) fn watch_health(&mut self, now: Clocks) {

@@ -65,9 +65,10 @@ impl Member {
                 self.sync.set_peers(now, peers, &self.state.settings);
                 self.watch_backlog(now);
             }
-            RenewReply::Noted { primary_holds, service_pending, successor_soon, writable_ago_ms, .. } => {
+            RenewReply::Noted { quorum_age_ms, primary_holds, service_pending, successor_soon, writable_ago_ms, .. } => {
                 self.primary_position = primary_holds.map(|position| (now, position));
                 self.on_last_writable(now, writable_ago_ms);
+                self.count_primary_silence(now, quorum_age_ms);
                 if service_pending {
                     self.extend_drain(now);
                 }
@@ -110,7 +111,7 @@ impl Member {
     /// forever for it to step down.
     pub(super) fn expire_promotion(&mut self, now: Clocks) {
         let Goal::Serve { epoch, .. } = self.goal else { return };
-        let timeout = Duration::from_millis(self.state.settings.failover.serving_timeout_ms);
+        let timeout = self.state.settings.serving_timeout();
         // A server that is being killed may be writable until its exit is reported. Only that exit ends the epoch.
         let is_killing = self.server == Server::Up(ServerMode::Doomed);
         if is_killing || self.running_op.is_some() || self.promoted_at.is_none_or(|at| now.at_least_since(at) < timeout) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{DEMOTED, Goal, Member, Op, Output, RunningOp, Server, ServerMode};
+use super::{DEMOTED, DEMOTING, Goal, Member, Op, Output, RunningOp, Server, ServerMode};
 use crate::ids::{Ballot, Epoch, MemberId};
 use crate::message::{Announce, Answer, Order};
 use crate::position::Position;
@@ -239,7 +239,7 @@ impl Member {
             return self.step_down(epoch, DEMOTED, Some(position), Some(token));
         }
         self.abandon_goal("demoted");
-        self.goal_seq = self.persist(|record| record.ballot = ballot);
+        self.goal_seq = self.persist(|record| (record.ballot, record.vacated_reason) = (ballot, DEMOTING.to_owned()));
         self.goal = Goal::Demote { epoch, token, prepared: false };
     }
 

@@ -7,6 +7,9 @@ use crate::message::LastWritable;
 use crate::state::Phase;
 use crate::time::Clocks;
 
+/// A member that has had no reply for this many renew intervals may itself be cut off.
+const CONTACT_INTERVALS: u32 = 3;
+
 #[derive(Debug, Default)]
 pub(super) struct OutageClock {
     /// A clock reading, and how long before that reading the cluster last took writes. A single reading cannot express this,
@@ -15,6 +18,8 @@ pub(super) struct OutageClock {
     /// The server was found unable to take writes after it was last found writable.
     interrupted: bool,
     total_stall_time: Duration,
+    /// The last reply of a leader with a quorum, and the [`Member::primary_silence`] until then.
+    silence: Option<(Clocks, Duration)>,
 }
 
 impl Member {
@@ -59,6 +64,21 @@ impl Member {
     #[must_use]
     pub fn last_writable(&self, now: Clocks) -> Option<LastWritable> {
         self.outage.last_writable.map(|(at, known)| known.aged_by(now.at_most_since(at)))
+    }
+
+    /// How long the primary has not been known to take writes, without the time in which this member was cut off itself. A new
+    /// leader continues its predecessor's wait from here.
+    #[must_use]
+    pub fn primary_silence(&self, now: Clocks) -> Duration {
+        let Some(((at, before), writable)) = self.outage.silence.zip(self.last_writable(now)) else { return Duration::ZERO };
+        let counted = before + now.at_least_since(at).min(self.state.settings.renew_interval() * CONTACT_INTERVALS);
+        counted.min(Duration::from_millis(writable.ago_ms))
+    }
+
+    pub(super) fn count_primary_silence(&mut self, now: Clocks, quorum_age_ms: Option<u64>) {
+        if quorum_age_ms.is_some_and(|age| Duration::from_millis(age) < self.state.settings.patience() / 2) {
+            self.outage.silence = Some((now, self.primary_silence(now)));
+        }
     }
 
     /// The total time of write stalls that ended without a primary change. The promotion history has no entry for them.

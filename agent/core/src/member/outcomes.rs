@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::backoff::{BACK_OFF_MAX, back_off};
 use super::orders::NEEDS_RECLONE;
-use super::{DEMOTED, FrozenFacts, Goal, Member, Op, OpOutcome, Output, Server, ServerMode};
+use super::{DEMOTED, DEMOTING, FrozenFacts, Goal, Member, Op, OpOutcome, Output, Server, ServerMode};
 use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::message::{Answer, Ineligible};
 use crate::time::Clocks;
@@ -28,9 +28,7 @@ impl Member {
         match (running.op, outcome) {
             (Op::Start, OpOutcome::Held { .. }) => {
                 if matches!(self.server, Server::Down { .. }) {
-                    // The server started, so cancel a reclone that was allowed to wait. For example, an operator may have
-                    // reinstalled the server version that the data need.
-                    self.cancel_deferrable_reclone();
+                    self.cancel_reclone_after_start();
                     self.mark_running(now, ServerMode::Detached);
                 }
             }
@@ -200,6 +198,7 @@ impl Member {
             }
             OpOutcome::Failed { reason, refused: true, .. } if self.server == Server::Up(ServerMode::Demoting(epoch)) => {
                 self.server = Server::Up(ServerMode::Serving(epoch));
+                self.persist(|record| record.vacated_reason.clear());
                 self.goal = Goal::Serve { epoch, required_acks: self.state.sync.required_acks };
                 self.announce_to_routers(epoch, true);
                 self.outputs.push_back(Output::Answer { token, answer: Answer::Refused { reason } });
@@ -210,7 +209,7 @@ impl Member {
                 if matches!(self.server, Server::Up(_)) {
                     self.kill(&reason);
                 } else {
-                    self.step_down(epoch, &reason, None, None);
+                    self.step_down(epoch, &format!("{DEMOTING}: {reason}"), None, None);
                 }
             }
         }
@@ -271,6 +270,7 @@ impl Member {
                 // The member left the sync set for this clone. Make the reclone mandatory, or a server start before the retry
                 // would bring the member back with incorrect rows.
                 self.reclone.deferrable &= !self.reclone.for_mismatch;
+                self.reclone.for_failed_start &= refused;
                 self.reclone.failures += 1;
                 self.reclone.not_before = Some(now.plus(back_off(self.reclone.failures)));
             }

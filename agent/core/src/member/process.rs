@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{Goal, Member, Op, Output, Server, ServerMode};
+use crate::Reason;
 use crate::ids::{Epoch, Nonce};
 use crate::message::{Notice, NoticeKind};
 use crate::time::{Clocks, Deadline};
@@ -161,6 +162,11 @@ impl Member {
         if let Some((epoch, _)) = self.record.appointed
             && epoch > self.record.vacated
         {
+            let reason = &if self.record.is_demoting() && !self.is_ending_writes() && !Reason::ClusterStopped.is_in(reason) {
+                format!("{}: {reason}", super::DEMOTING)
+            } else {
+                reason.clone()
+            };
             let what = NoticeKind::Exited { reason: reason.to_owned() };
             self.outputs.push_back(Output::Notice(Notice { from: self.config.id, epoch, what }));
             self.step_down(epoch, reason, None, None);

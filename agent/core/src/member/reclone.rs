@@ -1,10 +1,11 @@
 //! Decides when to reclone, and chooses the donor.
 
 use super::backoff::CloneLimiter;
-use super::{Goal, Member, Op};
+use super::{Goal, Member, Op, Server, ServerFacts};
 use crate::Reason;
 use crate::compat::DATA_MISMATCH;
 use crate::ids::{EngineKind, Epoch, MemberId};
+use crate::settings::Durability;
 use crate::time::Clocks;
 
 /// The state of a pending or running reclone.
@@ -22,6 +23,8 @@ pub(crate) struct Reclone {
     /// The reclone can wait, for example because only some rows are incorrect. The member keeps taking part in failovers while it
     /// is a synchronous replica.
     pub(crate) deferrable: bool,
+    /// The cause is a failed start, so a successful one cancels the reclone.
+    pub(crate) for_failed_start: bool,
     /// The cause is a row mismatch, which no restart repairs.
     pub(crate) for_mismatch: bool,
     /// How much of this member's history the reclone discards: see `Report::discards`.
@@ -36,6 +39,10 @@ pub(crate) struct Reclone {
     pub(crate) last_error: String,
     pub(crate) not_before: Option<Clocks>,
     pub(crate) limiter: CloneLimiter,
+    /// Since when this member has waited to leave the sync set, without replicating.
+    pub(crate) blocked_since: Option<Clocks>,
+    /// It has stopped waiting: see [`Member::watch_blocked_reclone`].
+    pub(crate) stays_in_sync_set: bool,
 }
 
 impl Member {
@@ -44,11 +51,25 @@ impl Member {
     pub(super) fn request_reclone(&mut self, reason: &str, deferrable: bool) {
         if self.writable_epoch().is_none() {
             self.reclone.deferrable = deferrable && (self.reclone.reason.is_none() || self.reclone.deferrable);
+            self.reclone.for_failed_start = false;
             self.reclone.reason.get_or_insert_with(|| reason.to_owned());
             // If the server is starting, clear `diverged` to force a full clone. A full clone aborts a hung start, whereas a
             // rewind would wait for the start to finish.
             self.reclone.diverged &= self.running_op.as_ref().is_none_or(|running| running.op != Op::Start);
         }
+    }
+
+    pub(super) fn request_reclone_after_failed_start(&mut self, reason: &str, deferrable: bool) {
+        let is_only_cause = self.reclone.reason.is_none() || self.reclone.for_failed_start;
+        self.request_reclone(reason, deferrable);
+        self.reclone.for_failed_start = is_only_cause;
+    }
+
+    /// Cancels a reclone that a server on these data has proven needless, or that can wait. For example, an operator may have
+    /// reinstalled the server version that the data need.
+    pub(super) fn cancel_reclone_after_start(&mut self) {
+        self.reclone.deferrable |= std::mem::take(&mut self.reclone.for_failed_start);
+        self.cancel_deferrable_reclone();
     }
 
     /// Cancels a reclone that can wait, unless the history has diverged. Cancelling is safe: if the reclone's cause persists, it
@@ -79,13 +100,35 @@ impl Member {
         }
     }
 
+    /// Lets a member be recloned inside the sync set. In `strict` mode it can leave only while another replica acknowledges, so
+    /// writes would stop for good once all need a reclone. It reports its acknowledged writes as lost instead, as after a reboot,
+    /// and no failover relies on it until it has them again.
+    pub(super) fn watch_blocked_reclone(&mut self, now: Clocks) {
+        let settings = &self.state.settings;
+        let is_needed =
+            (self.reclone.reason.is_some() && !self.reclone.deferrable) || self.server == Server::Down { empty: true };
+        let is_blocked = is_needed
+            && settings.durability == Durability::Strict
+            && matches!(self.goal, Goal::Follow { epoch, .. } if self.in_sync_set(epoch))
+            && self.record.has_data
+            && !self.facts().is_some_and(ServerFacts::streams);
+        self.reclone.blocked_since = is_blocked.then(|| self.reclone.blocked_since.unwrap_or(now));
+        // A primary that can evict this member does so at once.
+        let is_due = self.reclone.blocked_since.is_some_and(|since| now.at_least_since(since) > settings.quorum_timeout());
+        if is_due && !(self.reclone.stays_in_sync_set && self.record.lost.is_some()) {
+            let loss = self.config.incarnation.wrapping_add(self.last_persist_seq + 1);
+            self.goal_seq = self.persist(|record| record.lost = Some(loss));
+        }
+        self.reclone.stays_in_sync_set = is_due;
+    }
+
     /// Whether a reclone may start now. A reclone discards received writes, so it never runs during a failover or while the
     /// member is a synchronous replica.
     pub(super) fn may_reclone(&self, now: Clocks) -> bool {
         let Goal::Follow { epoch, .. } = self.goal else { return false };
         let serving = matches!(self.state.phase_of(epoch), Some(crate::state::Phase::Serving));
         let waits = self.reclone.not_before.is_some_and(|at| now.raw < at.raw) || !self.reclone.limiter.allows(epoch, now);
-        let acks_count = self.in_sync_set(epoch) && self.record.has_data;
+        let acks_count = self.in_sync_set(epoch) && self.record.has_data && !self.reclone.stays_in_sync_set;
         let known = self.is_durable(self.goal_seq) && self.knows_sync_set();
         serving && !waits && !acks_count && self.record.frozen.is_none() && known
     }

@@ -40,7 +40,7 @@ pub struct Record {
     pub wrote_last: bool,
     /// The newest epoch from which the member has stepped down. Its server never becomes writable again in this or an older epoch.
     pub vacated: Epoch,
-    /// Why it stepped down.
+    /// Why it stepped down, or that a demotion has begun.
     pub vacated_reason: String,
     /// The member was primary, and must still close client sessions that are misrouted to it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -92,6 +92,10 @@ impl Record {
             && next.vacated >= self.vacated
             && next.sync_version >= self.sync_version;
         forward && freeze_is_valid
+    }
+
+    pub(super) fn is_demoting(&self) -> bool {
+        self.vacated_reason == super::DEMOTING
     }
 
     /// Whether the freeze forbids replicating or writing in `epoch`.

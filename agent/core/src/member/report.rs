@@ -67,7 +67,8 @@ impl Member {
             brakes: true,
             knows_stall_tolerance: true,
             disk_stalled: self.stalls.disk_stalled && running,
-            stream_closed: self.stream_closed,
+            // A replica that has been disconnected for long knows nothing of the primary's present fate.
+            stream_closed: self.stream_closed_at.is_some_and(|at| now.at_least_since(at) < self.state.settings.quorum_timeout()),
             last_writable: self.last_writable(now),
             leaving: self.reports_shutdown(),
             supports_stop: true,
@@ -165,7 +166,8 @@ impl Member {
     fn strict_blocks_reclone(&self) -> bool {
         let sync = &self.state.sync;
         let strict = self.state.settings.durability == crate::settings::Durability::Strict;
-        strict && sync.members.contains(&self.config.id) && sync.members.len() as u64 <= u64::from(sync.required_acks)
+        let streams = self.facts().is_some_and(super::ServerFacts::streams);
+        strict && streams && sync.members.contains(&self.config.id) && sync.members.len() as u64 <= u64::from(sync.required_acks)
     }
 
     /// The newest status of the server.

@@ -96,11 +96,13 @@ impl Member {
     /// the primary has died.
     fn check_stream(&mut self, now: Clocks, facts: &ServerFacts) {
         match &self.status {
-            None => self.stream_closed = false,
+            None => self.stream_closed_at = None,
             Some((_, before)) if before.streams() == facts.streams() => {}
             Some((at, before)) => {
                 let idle = Duration::from_millis(before.receiver.map_or(0, |receiver| receiver.silent_ms));
-                self.stream_closed = before.streams() && idle + now.at_most_since(*at) < PEER_CLOSE_WINDOW;
+                // A receiver that this agent has paused was not closed by the primary.
+                let was_lost = before.streams() && facts.receiver.is_some();
+                self.stream_closed_at = (was_lost && idle + now.at_most_since(*at) < PEER_CLOSE_WINDOW).then_some(now);
                 self.last_renew = None;
             }
         }

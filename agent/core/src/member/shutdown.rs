@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use super::{Goal, Member, Op, OpOutcome, Output, Server, ServerFacts, ServerMode};
+use super::{DEMOTING, Goal, Member, Op, OpOutcome, Output, Server, ServerFacts, ServerMode};
 use crate::state::{Command, Phase};
 use crate::{Clocks, Epoch, Position, Reason};
 
@@ -149,14 +149,20 @@ impl Member {
         }
     }
 
-    /// Steps down if a restarted agent finds the primary that it has just adopted read-only. The previous agent process may have
-    /// begun to demote that server, which would then stay read-only.
+    /// Steps down if the previous agent process had begun to demote the primary that this one has just adopted, and that server is
+    /// read-only. It would otherwise stay so.
     pub(super) fn finish_interrupted_demotion(&mut self, now: Clocks, facts: &ServerFacts) {
         let Server::Up(ServerMode::Serving(epoch)) = self.server else { return };
         let is_recent =
             self.status.is_none() || self.serving_since.is_some_and(|at| now.at_least_since(at) < LATE_DEMOTION_WINDOW);
-        if !facts.writable && self.promoted_at.is_none() && is_recent && self.running_op.is_none() {
-            self.end_writes(now, epoch, "its agent restarted and found the server read-only".to_owned());
+        let is_ordered = matches!(self.goal, Goal::Demote { .. });
+        if !self.record.is_demoting() || is_ordered || self.running_op.is_some() {
+            return;
+        }
+        if !is_recent {
+            self.persist(|record| record.vacated_reason.clear());
+        } else if !facts.writable {
+            self.end_writes(now, epoch, format!("{DEMOTING}: its agent restarted and found the server read-only"));
         }
     }
 
@@ -164,6 +170,7 @@ impl Member {
         // Announce before entering `Demoting`, or routers and proxies would assume a switchover and hold their clients.
         self.announce_to_routers(epoch, false);
         self.server = Server::Up(ServerMode::Demoting(epoch));
+        self.persist(|record| DEMOTING.clone_into(&mut record.vacated_reason));
         self.shutdown.ending_epoch = Some((epoch, reason));
         self.start_op(now, Op::Demote);
     }

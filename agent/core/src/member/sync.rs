@@ -18,6 +18,7 @@ mod backlog;
 mod commit_throttle;
 mod degradation;
 mod members;
+mod unblocking;
 mod write_obstacle;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,8 +36,8 @@ use crate::time::Clocks;
 
 /// MariaDB waits for only one acknowledgement, so a failover needs the position of every member of the set. Keep the set small.
 const MARIADB_SYNC_SET_MAX: usize = 2;
-/// The polled list of connected replicas is ignored once it is older than this.
-const POLL_TTL: Duration = Duration::from_millis(2000);
+/// A status that is older than this says nothing about the replicas.
+const STATUS_TTL: Duration = Duration::from_secs(1);
 /// The pause after no replica acknowledged under a stricter rule. It is long because each attempt blocks client commits.
 const CONFIRM_RETRY: Duration = Duration::from_secs(5);
 /// The pause after a failed action.
@@ -112,7 +113,9 @@ pub(crate) struct SyncDriver {
     /// version.
     committed_version: u64,
     step: Step,
+    /// The end of the pause after a failed change. It does not delay the release of waiting commits.
     not_before: Option<Clocks>,
+    release_not_before: Option<Clocks>,
     /// No account is locked or unlocked before this time. Set after a failure, because a backup may block account changes for
     /// hours.
     accounts_not_before: Option<Clocks>,
@@ -142,10 +145,10 @@ enum Step {
     Commit { members: BTreeSet<MemberId>, acks: u32, min_position: Position },
 }
 
-/// The age at which a replica's report is ignored. A report takes one renewal to reach the leader, and another to reach the
+/// The usual age limit of a replica's report. A report takes one renewal to reach the leader, and another to reach the
 /// primary.
 fn report_age_max(settings: &Settings) -> Duration {
-    (2 * settings.renew_interval() + Duration::from_secs(1)).max(POLL_TTL)
+    (2 * settings.renew_interval() + Duration::from_secs(1)).max(Duration::from_secs(2))
 }
 
 impl SyncOp {
@@ -189,7 +192,7 @@ impl SyncDriver {
     }
 
     pub(super) fn set_peers(&mut self, now: Clocks, peers: Vec<PeerSummary>, settings: &Settings) {
-        self.report_age_max = report_age_max(settings);
+        self.report_age_max = report_age_max(settings).max(settings.patience());
         self.peers = peers.into_iter().map(|peer| (peer.member, (peer, now))).collect();
     }
 
@@ -303,14 +306,16 @@ impl Member {
             // when the replicas are back.
             self.sync.restart_timers(now);
         }
-        let is_stale = self.status.as_ref().is_some_and(|(at, _)| now.at_least_since(*at) > POLL_TTL / 2);
-        if self.is_suspended() || self.health.is_hung() || (is_stale && self.health.may_wait_long(now)) {
+        let is_stale = self.status.as_ref().is_some_and(|(at, _)| now.at_least_since(*at) > STATUS_TTL);
+        // A slow agent has not seen the acknowledgements that came after its last status.
+        let is_late = is_stale && self.sync.commits_stalled();
+        if self.is_suspended() || self.health.is_hung() || (is_stale && self.health.may_wait_long(now)) || is_late {
             // The server can neither list its replicas nor change its rule. Do not degrade: that would only prevent a failover to
             // up-to-date replicas.
             self.sync.too_few_acks_since = None;
             return;
         }
-        let ttl = POLL_TTL.max(self.health.overload_timeout(now).unwrap_or_default());
+        let ttl = self.state.settings.patience().max(self.health.overload_timeout(now).unwrap_or_default());
         if self.sync.polled_at.is_some_and(|at| now.at_least_since(at) > ttl) {
             self.sync.connected_replicas.clear(); // Without a recent poll, no replica counts as attached.
         }
@@ -321,7 +326,7 @@ impl Member {
         }
         self.track_missing_replicas(now);
         match std::mem::take(&mut self.sync.step) {
-            Step::Release if backing_off => self.sync.step = Step::Release,
+            Step::Release if self.sync.release_not_before.is_some_and(|at| now.raw < at.raw) => self.sync.step = Step::Release,
             Step::Release => self.start_sync_op(SyncOp::SetRule { required_acks: 0 }),
             Step::Confirm { members, acks } => {
                 self.sync.step = Step::Confirm { members, acks };
@@ -331,7 +336,8 @@ impl Member {
             Step::Commit { members, acks, min_position } => {
                 self.propose_sync(now, SyncMode::Sync, members, acks, Some(min_position), false);
             }
-            Step::Idle if backing_off || self.state.sync.version < self.sync.committed_version => {}
+            Step::Idle
+                if self.state.sync.version < self.sync.committed_version || self.unblock_commits(now, epoch) || backing_off => {}
             Step::Idle => self.decide_sync(now, epoch),
         }
     }

@@ -18,6 +18,10 @@ pub(super) struct Device {
     name: String,
     answer: Option<Result<Power, String>>,
     answered_at: Duration,
+    /// When the newest check began.
+    checked_at: Duration,
+    /// How long the last successful check took.
+    check_time: Duration,
     is_check_requested: bool,
     running_check: Option<u64>,
     /// The newest check began after the peer became unreachable.
@@ -58,13 +62,17 @@ impl Device {
         self.running_check.is_none() && (is_outdated || self.is_check_requested)
     }
 
-    pub(super) fn begin_check(&mut self, id: u64, is_urgent: bool) {
+    pub(super) fn begin_check(&mut self, id: u64, now: Duration, is_urgent: bool) {
+        self.checked_at = now;
         (self.running_check, self.is_check_urgent, self.is_check_requested) = (Some(id), is_urgent, false);
     }
 
     pub(super) fn end_check(&mut self, id: u64, now: Duration, result: &Result<Power, String>) {
         if self.running_check.take_if(|running| *running == id).is_some() {
             (self.answer, self.answered_at) = (Some(result.clone()), now);
+            if result.is_ok() {
+                self.check_time = now - self.checked_at;
+            }
             self.reachable_since = (self.is_check_urgent && result.is_ok()).then(|| self.reachable_since.unwrap_or(now));
             self.is_miswired &= *result != Ok(Power::On);
         }
@@ -84,6 +92,11 @@ impl Device {
     pub(super) fn usable_since(&self) -> Option<(Duration, Power)> {
         let power = *self.answer.as_ref()?.as_ref().ok()?;
         self.reachable_since.filter(|_| !self.is_miswired && self.attempts < ATTEMPTS_MAX).map(|since| (since, power))
+    }
+
+    /// How long a device like this one may need until the power is off: a fence agent asks for the state first.
+    pub(super) fn power_off_time(&self) -> Duration {
+        self.check_time * 2
     }
 
     pub(super) fn has_just_reported_on(&self, now: Duration) -> bool {

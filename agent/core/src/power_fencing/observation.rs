@@ -7,14 +7,18 @@ use crate::coordinator::SERVER_ALIVE_MARGIN;
 use crate::member::Member;
 use crate::message::{Report, Role, ServerStatus};
 use crate::state::SyncMode;
-use crate::{Clocks, ClusterState, MemberId, Nonce};
+use crate::{Clocks, ClusterState, MemberId};
 
 #[derive(Clone, Debug)]
 pub struct Observation {
     pub(super) now: Clocks,
     pub(super) me: MemberId,
     pub(super) voters: Voters,
-    pub(super) supervisor: Option<Nonce>,
+    /// 0 if unknown.
+    pub(super) wall_ms: u64,
+    /// Identifies this run of the agent.
+    pub(super) run: u64,
+    pub(super) has_quorum: bool,
     pub(super) is_disk_stalled: bool,
     /// The agent is shutting down, and its server takes no writes.
     pub(super) is_leaving: bool,
@@ -42,7 +46,9 @@ impl Observation {
             now,
             me,
             voters,
-            supervisor: member.supervisor(),
+            wall_ms: 0,
+            run: member.config.incarnation,
+            has_quorum: true,
             is_disk_stalled: disk_wait > SUSPICION_TIMEOUT,
             is_leaving: member.is_exiting() && member.writable_epoch().is_none(),
             rank: if member.is_exiting() { Err("it is shutting down") } else { rank(me, &report, state) },
@@ -60,6 +66,12 @@ impl Observation {
                 .filter(|stream| stream.connected)
                 .map(|stream| Duration::from_millis(stream.silent_ms)),
         }
+    }
+
+    /// Adds the Unix time, and how long ago a majority last confirmed a Raft leader.
+    #[must_use]
+    pub fn with_history(self, wall_ms: u64, quorum_age: Duration) -> Self {
+        Self { wall_ms, has_quorum: quorum_age < self.tolerance, ..self }
     }
 
     /// How long the peer may be unreachable. A primary whose server has outlived its agent gets the time for an agent restart.

@@ -64,7 +64,9 @@ impl Fencer {
     pub fn status(&self, own: &Observation) -> FencingStatus {
         let (me, peer) = (own.me, self.peer);
         let devices: Vec<DeviceStatus> = self.devices.iter().map(Device::status).collect();
-        let (state, message) = if devices.is_empty() && (!self.suspects_peer() || own.voters.sole_voter() == Some(me)) {
+        let (state, message) = if let Some(message) = self.split_brain(own) {
+            (FencingState::Blocked, message)
+        } else if devices.is_empty() && (!self.suspects_peer() || own.voters.sole_voter() == Some(me)) {
             let problem = format!("{me} cannot fence {peer}: its fencing file is invalid, or does not list that host's address");
             (FencingState::NotReady, Reason::FencingNotReady.tag(problem))
         } else if own.voters.sole_voter() == Some(me) {
@@ -79,11 +81,28 @@ impl Fencer {
         FencingStatus { state, message, devices }
     }
 
+    /// Set while both members have the only vote, and hear each other. Neither may then take writes.
+    #[must_use]
+    pub fn split_brain(&self, own: &Observation) -> Option<String> {
+        let (me, peer) = (own.me, self.peer);
+        let heartbeat = self.last_heartbeat.as_ref().filter(|_| self.silence() <= own.tolerance)?;
+        (own.voters.sole_voter() == Some(me) && heartbeat.voters.sole_voter() == Some(peer)).then(|| {
+            Reason::MembersSplitBrain.tag(format!(
+                "{me} and {peer} have both continued alone, so each may have writes that the other lacks, and neither takes more: \
+                 stop Regent on the one whose writes you give up, save the rows that only it has, then remove it and join it again"
+            ))
+        })
+    }
+
     fn obstacle(&self, own: &Observation, devices: &[DeviceStatus]) -> Option<&'static str> {
         match own.rank {
             _ if self.last_heartbeat.as_ref().is_some_and(|peer| !peer.has_devices) => Some("that member has no fence devices"),
             Err(obstacle) => Some(obstacle),
-            _ if !self.may_take_over(own) => Some("it has no vote yet"),
+            _ if !self.may_take_over(own) => Some(if self.needs_peer(own) {
+                "it has not heard from that member since its own start or pause"
+            } else {
+                "it has no vote yet"
+            }),
             _ if devices.iter().all(|device| device.power.is_none() || device.error.is_some()) => Some("no fence device works"),
             _ => None,
         }
@@ -110,7 +129,7 @@ impl Fencer {
     /// Set if the peer may have committed Raft entries, and acknowledged writes, without this member.
     fn stale_log_message(&self, own: &Observation) -> Option<String> {
         let (me, peer) = (own.me, self.peer);
-        (self.armed_in.is_none() || !self.needs_peer(own)).then(|| {
+        (!self.is_armed || !self.needs_peer(own)).then(|| {
             Reason::TakeoverUnsafe.tag(format!(
                 "{me} waits for {peer}, which may have continued alone: start {peer}. Only if it is permanently lost, run \
                  `regentctl recover {me}`"

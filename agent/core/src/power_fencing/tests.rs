@@ -19,7 +19,9 @@ impl Host {
             now: Clocks::default(),
             me: ME,
             voters: Voters::new(3, vec![[ME, PEER].into()]),
-            supervisor: Some(Nonce(1)),
+            wall_ms: 0,
+            run: 1,
+            has_quorum: true,
             is_disk_stalled: false,
             is_leaving: false,
             rank: Ok(0),
@@ -44,7 +46,8 @@ impl Host {
     }
 
     fn reply(&self) -> Heartbeat {
-        Heartbeat { voters: self.own.voters.clone(), has_devices: true, is_armed: true, ..Heartbeat::default() }
+        let reply = Heartbeat { voters: self.own.voters.clone(), has_devices: true, is_armed: true, ..Heartbeat::default() };
+        reply.answering(&self.fencer.heartbeat(&self.own))
     }
 
     fn step(&mut self, input: Input) -> Vec<Output> {
@@ -95,20 +98,46 @@ fn only_a_reply_from_an_idle_peer_with_the_same_voters_arms() {
 }
 
 #[test]
-fn arming_survives_an_agent_restart_but_no_reboot_or_lost_raft_entry() {
-    for (supervisor, term, fences) in [(1, 3, true), (2, 3, false), (1, 2, false)] {
-        let mut host = Host::booted();
-        (host.fencer.saved, host.own.supervisor, host.own.voters.term) =
-            (Host::armed().fencer.saved, Some(Nonce(supervisor)), term);
-        assert_eq!(host.fences_after().is_some(), fences);
+fn member_that_may_have_been_paused_fences_only_after_a_reply_to_a_later_request() {
+    for (monotonic_s, wall_ms) in [(30, 0), (0, 30_000)] {
+        let mut host = Host::armed();
+        let early_reply = host.reply();
+        (host.own.now, host.own.wall_ms) = (host.own.now.plus(Duration::from_secs(monotonic_s)), wall_ms);
+        host.step(Input::Reply(early_reply));
+        assert_eq!(host.fences_after(), None);
+        assert!(Reason::TakeoverUnsafe.is_in(&host.fencer.confirm(&host.own).unwrap_err()));
+        host.step(Input::Reply(host.reply()));
+        assert_eq!(host.fences_after(), Some(TIMEOUT_MS));
     }
 }
 
 #[test]
-fn own_pause_does_not_count_against_the_peer() {
+fn pause_voids_a_power_off_that_is_under_way() {
     let mut host = Host::armed();
-    host.own.now = host.own.now.plus(Duration::from_secs(30));
-    assert!(host.fences_after().unwrap() >= 5000);
+    let (_, id, _) = host.next_power_off(&Input::Tick).unwrap();
+    host.own.wall_ms += 30_000;
+    assert!(!host.step(Input::DeviceAnswered { id, result: Ok(Power::Off) }).contains(&Output::TakeOver));
+}
+
+#[test]
+fn two_members_that_both_continued_alone_say_so() {
+    let mut host = Host::armed();
+    host.own.voters = Voters::new(4, vec![[ME].into()]);
+    assert_eq!(host.fencer.split_brain(&host.own), None);
+    host.step(Input::Request(Heartbeat { voters: Voters::new(4, vec![[PEER].into()]), ..host.reply() }));
+    assert!(Reason::MembersSplitBrain.is_in(&host.fencer.status(&host.own).message));
+}
+
+#[test]
+fn heartbeats_of_an_agent_that_keeps_restarting_without_a_quorum_do_not_count() {
+    for has_quorum in [true, false] {
+        let mut host = Host::armed();
+        host.own.has_quorum = has_quorum;
+        for run in 1..=3 {
+            host.step(Input::Reply(Heartbeat { run, ..host.reply() }));
+        }
+        assert_eq!(host.next_power_off(&Input::Reply(Heartbeat { run: 3, ..host.reply() })).is_none(), has_quorum);
+    }
 }
 
 #[test]

@@ -107,7 +107,7 @@ impl Fencer {
         } else {
             // The vote of a replica that cannot be promoted would only add a way to lose the quorum.
             let is_useful = own.has_candidate || own.voters.sole_voter() == Some(replica);
-            (is_useful && peer.is_armed && self.armed_in.is_some()).then_some(VoteGoal::Both)
+            (is_useful && peer.is_armed && self.is_armed).then_some(VoteGoal::Both)
         }
     }
 

@@ -134,7 +134,7 @@ fn switchover_requires_the_old_primarys_final_position_even_if_it_arrives_late()
     let mut coordinator = Coordinator::new(B, 5, Arc::new(state.clone()), clock_at(0));
     let (mut selected, mut reason) = (Vec::new(), None);
     let mut late = true;
-    for ms in (0..12_000).step_by(100) {
+    for ms in (0..72_000).step_by(100) {
         let mut outputs = Vec::new();
         if ms == 1000 {
             assert_eq!(state.apply(switchover_request()), Applied::Changed);

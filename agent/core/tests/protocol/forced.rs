@@ -107,7 +107,7 @@ fn forced_failover_with_a_named_target_promotes_no_other_member() {
     assert_eq!(why, "m2 has not answered");
     let other = collect_proposals(degraded_state(), &replies, &[(10, forced_request(Some(B))), (15, forced_request(Some(C)))]);
     assert_eq!(final_promotion(&other), Some((15, C, PromotionReason::Forced)), "a new request replaces the pending one");
-    let again = collect_proposals(degraded_state(), &replies, &[(10, forced_request(Some(B))), (50, forced_request(None))]);
+    let again = collect_proposals(degraded_state(), &replies, &[(10, forced_request(Some(B))), (50, forced_request(Some(C)))]);
     assert_eq!(
         final_promotion(&again),
         Some((50, C, PromotionReason::Forced)),

@@ -15,6 +15,7 @@ mod members;
 mod memory_acks;
 mod normal_load;
 mod outages;
+mod patience;
 mod poll_intervals;
 mod preconditions;
 mod preflight;

@@ -100,14 +100,21 @@ fn newer_sync_set_is_persisted_before_it_is_acted_on() {
 }
 
 #[test]
-fn diverged_replica_needed_by_strict_mode_waits_and_reports_why() {
+fn diverged_replica_needed_by_strict_mode_is_recloned_once_its_loss_is_recorded() {
     let mut state = serving_cluster();
     set_sync_members(&mut state, &[B]);
     state.settings.durability = Durability::Strict;
     let mut b = diverged_replica(Record { has_data: true, ..Record::default() }, &state);
-    assert!(!reclones(&mut b), "its data may be the only second copy");
-    let problem = b.member.report(super::support::clock_at(b.now)).trouble;
-    assert!(problem.contains("must be recloned") && problem.contains("config set durability=sync"), "{problem}");
+    b.step(Input::Tick);
+    b.now += 2000;
+    let outputs = b.step(Input::Tick);
+    assert!(!matches!(op(&outputs), Some((_, Op::Reclone { .. }))), "{outputs:?}");
+    if let Some((id, _)) = op(&outputs) {
+        b.step(Input::OpDone { id, outcome: diverged() });
+    }
+    let written = b.persist(&outputs);
+    assert!(b.persisted.lost.is_some());
+    assert!(matches!(op(&written), Some((_, Op::Reclone { .. }))) || reclones(&mut b));
 }
 
 /// The operations of B when it keeps diverging from C, the primary of epoch 2. Reclones and rewinds end with `result`.

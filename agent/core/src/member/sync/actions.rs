@@ -57,7 +57,7 @@ impl Member {
                 self.sync.accounts_not_before = Some(now.plus(RETRY_PAUSE));
             }
             (SyncOp::SetRule { required_acks: 0 }, Err(_)) => {
-                self.sync.not_before = Some(now.plus(RETRY_PAUSE));
+                self.sync.release_not_before = Some(now.plus(RETRY_PAUSE));
                 // The Raft entry with which this agent allowed the release is still the newest, so retry without a new proposal.
                 self.sync.step = Step::Release;
             }

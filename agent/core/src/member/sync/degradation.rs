@@ -133,7 +133,7 @@ impl Member {
             self.sync.step = Step::Confirm { members: narrower, acks: required };
             return;
         }
-        // In `strict` mode even a lagging replica joins, because no replica can join once the current members have failed.
+        // In `strict` mode even a lagging replica joins, because commits would wait for its joining once the others have failed.
         let strict = self.state.settings.durability == Durability::Strict;
         let min_progress = if strict { Progress::Behind } else { Progress::Applied };
         let mut wider = set.clone();

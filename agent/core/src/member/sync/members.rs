@@ -16,7 +16,7 @@ impl Member {
     }
 
     /// Whether the member has known incorrect rows, so that a failover should not depend on it. Always `false` in `strict` mode,
-    /// where no replica can join the set once its current members have failed.
+    /// where commits would otherwise wait when the other members fail.
     fn is_last_resort(&self, member: MemberId, now: Clocks) -> bool {
         self.state.settings.durability != Durability::Strict && self.sync.peer(member, now).is_some_and(|peer| peer.wrong)
     }
