@@ -1,14 +1,13 @@
 //! An agent's handle to Raft. Proposals and peer calls are boxed, which keeps their many callers small and quick to compile.
 
 mod compaction;
-mod heartbeat;
 mod instance;
 pub mod leadership;
 mod membership;
 pub mod options;
 pub(crate) mod propose;
 mod takeover;
-mod timers;
+pub(crate) mod timers;
 mod transfer;
 pub mod view;
 mod watcher;
@@ -150,13 +149,11 @@ impl Consensus {
         drop(contents);
 
         let election_max = Duration::from_millis(timings.election_max_ms);
-        // A connection counts as dead after the duration of an election, because a later reply is useless.
-        let dead_peer_timeout = (2 * election_max).max(Duration::from_secs(1));
         let book = Arc::new(AddressBook::new(dns));
         for (member, address) in &addresses {
             book.set(*member, address);
         }
-        let peers = Arc::new(Peers::new(id, tls.clone(), book, dead_peer_timeout));
+        let peers = Arc::new(Peers::new(id, tls.clone(), book, timings));
         let launcher = Launcher { cluster: cluster.clone(), peers: Arc::clone(&peers), log: log.clone(), machine };
         let raft = CurrentRaft::new(launcher.start(timings).await.map_err(StartError::Raft)?);
 
@@ -172,7 +169,6 @@ impl Consensus {
             log: log.clone(),
             handler,
             proposer: proposer.clone(),
-            dead_peer_timeout,
             budgets: Budgets::default(),
             admitted: Arc::clone(&admitted),
             lost_up_to: identity.given_up,
@@ -360,7 +356,19 @@ impl Consensus {
         RaftView::new(&metrics, &self.inner.disk.write_latency())
     }
 
-    /// Calls another agent; never waits longer than `timeout`.
+    /// Whether Raft messages have repeatedly been late in the last seconds, because the network or a member is slow.
+    #[must_use]
+    pub fn is_slow(&self) -> bool {
+        !self.inner.peers.delays.recent(tokio::time::Instant::now()).is_zero()
+    }
+
+    /// The members to which this agent has an open connection. A slow agent keeps its connections, and a dead one does not.
+    #[must_use]
+    pub fn connected_members(&self) -> std::collections::BTreeSet<MemberId> {
+        self.inner.peers.connected()
+    }
+
+    /// Calls another agent. It waits at most `timeout`, plus a few round trips while [`Self::is_slow`].
     pub async fn call(&self, to: MemberId, request: PeerRequest, timeout: Duration) -> Result<PeerReply, CallError> {
         self.inner.peers.call(to, &request, timeout).boxed().await
     }

@@ -7,14 +7,15 @@
 //! ```
 //!
 //! Each traffic class has its own connections, opened in advance, so that a heartbeat or a command never waits behind an append,
-//! a snapshot or a TLS handshake. A connection carries one request at a time. After a failure or timeout it is replaced, and no
-//! state carries over.
+//! a snapshot or a TLS handshake. A connection carries one request at a time. After a failure it is replaced, and no state
+//! carries over.
 
 mod address_book;
 mod budget;
 pub mod by_address;
 mod clone_stream;
 mod connection;
+mod delays;
 mod error;
 mod inbound;
 mod link;
@@ -34,6 +35,7 @@ pub use crate::compat::peer::*;
 pub(crate) use address_book::AddressBook;
 pub(crate) use budget::Budgets;
 pub use clone_stream::CloneStream;
+pub(crate) use delays::Delays;
 pub use error::CallError;
 pub(crate) use peers::Peers;
 pub(crate) use preconnect::keep_connected;

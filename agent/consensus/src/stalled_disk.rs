@@ -66,11 +66,11 @@ async fn start_members(tasks: &mut JoinSet<()>) -> Vec<Member> {
     for (own_id, listener) in listeners {
         let files = certs::files(dir.path(), own_id);
         let tls = Tls::load(&files.ca, &files.cert, &files.key).unwrap();
-        let peers = Arc::new(Peers::new(own_id, tls.clone(), Arc::new(AddressBook::default()), TIMEOUT));
+        let peers = Arc::new(Peers::new(own_id, tls.clone(), Arc::new(AddressBook::default()), TIMINGS));
         let (faults, log, machine, disk) = faulty_store();
         let (_, applied) = watch::channel(AppliedState::default());
         let config = Arc::new(TIMINGS.config("shop").validate().unwrap());
-        let factory = NetworkFactory { peers: Arc::clone(&peers), append_timeout: TIMEOUT };
+        let factory = NetworkFactory { peers: Arc::clone(&peers) };
         let raft = Raft::new(own_id.0, config, factory, log.clone(), machine).await.unwrap();
         let (_, leadership) = watch::channel(Leadership::unknown());
         let server = Server {
@@ -79,7 +79,6 @@ async fn start_members(tasks: &mut JoinSet<()>) -> Vec<Member> {
             log,
             handler: Arc::new(NoopHandler),
             proposer: Proposer { own_id, raft: crate::raft::CurrentRaft::new(raft.clone()), peers, leadership },
-            dead_peer_timeout: TIMEOUT,
             budgets: Budgets::default(),
             admitted: Arc::new(AtomicBool::new(true)),
             lost_up_to: MemberId(0),

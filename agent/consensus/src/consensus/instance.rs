@@ -9,7 +9,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::SHUTDOWN_TIMEOUT;
-use super::heartbeat::HeartbeatSchedule;
 use super::options::Timings;
 use super::takeover::TakeoverRequest;
 use super::timers::RaftTimers;
@@ -43,8 +42,8 @@ pub(super) struct Runner {
 impl Launcher {
     pub(super) async fn start(&self, timings: Timings) -> Result<Raft, String> {
         let config = timings.config(&self.cluster).validate().map_err(|error| error.to_string())?;
-        let factory =
-            NetworkFactory { peers: Arc::clone(&self.peers), append_timeout: Duration::from_millis(timings.election_max_ms) };
+        self.peers.delays.set_timings(timings);
+        let factory = NetworkFactory { peers: Arc::clone(&self.peers) };
         let raft = Raft::new(self.peers.own_id.0, Arc::new(config), factory, self.log.clone(), self.machine.clone()).await;
         raft.map_err(|error| error.to_string())
     }
@@ -67,13 +66,8 @@ impl Runner {
     pub(super) async fn run(mut self, mut timings: Timings) {
         loop {
             let raft = self.current.get();
-            let election_delay = Duration::from_millis(timings.election_min_ms);
-            let timers = RaftTimers {
-                raft: raft.clone(),
-                schedule: HeartbeatSchedule::new(timings),
-                election_delay,
-                leader_contact: self.leader_contact.clone(),
-            };
+            let peers = Arc::clone(&self.launcher.peers);
+            let timers = RaftTimers { raft: raft.clone(), peers, leader_contact: self.leader_contact.clone() };
             self.watcher.metrics = raft.metrics();
             let takeover = tokio::select! {
                 _failed = async { tokio::join!(self.watcher.run(), timers.run()) } => return,

@@ -40,12 +40,12 @@ pub struct Options {
 /// Timings of Raft, milliseconds. [`Consensus::set_timings`](crate::Consensus::set_timings) changes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
-    /// The heartbeat interval while a member does not respond, or the leader's machine is busy. The reply timeout is twice this.
+    /// The unit of the heartbeat interval, which is just under three times this.
     pub heartbeat_ms: u64,
     /// The minimum election timeout.
     pub election_min_ms: u64,
     /// The maximum election timeout, and how long a follower refuses votes after a heartbeat. Without a split vote, a new leader
-    /// is elected at most twice this long after the old one's last heartbeat.
+    /// is elected at most twice this long after the old one's last heartbeat. Both grow while members are slow.
     pub election_max_ms: u64,
 }
 
@@ -72,6 +72,20 @@ impl Timings {
         Duration::from_millis(self.election_max_ms + self.heartbeat_ms)
     }
 
+    /// Slightly more than half the lease renewal interval, so that one heartbeat lies between two renewals.
+    pub(crate) fn heartbeat_interval(self) -> Duration {
+        Duration::from_millis((self.heartbeat_ms * 11 / 4).min(self.election_min_ms * 11 / 12))
+    }
+
+    /// How late a reply may be. This is the stall tolerance, within the 5 to 25 s in which the other timings follow it.
+    pub(crate) fn patience(self) -> Duration {
+        Duration::from_millis(self.patience_ms())
+    }
+
+    fn patience_ms(self) -> u64 {
+        self.election_max_ms.saturating_mul(25) / 3
+    }
+
     pub(crate) fn check(self) -> Result<(), UnsafeTimings> {
         let ordered = 2 * self.heartbeat_ms < self.election_min_ms && self.election_min_ms < self.election_max_ms;
         if ordered && self.heartbeat_ms >= 5 { Ok(()) } else { Err(UnsafeTimings(self)) }
@@ -79,28 +93,30 @@ impl Timings {
 
     /// openraft's configuration, with the reason for each non-default value.
     pub(crate) fn config(self, cluster: &str) -> Config {
+        let patience = self.patience_ms();
         Config {
             cluster_name: cluster.to_owned(),
-            // This only sets the reply timeout, because `RaftTimers` sends the heartbeats. A late reply renews no lease, and
-            // drops the connection.
-            heartbeat_interval: 2 * self.heartbeat_ms,
-            election_timeout_min: self.election_min_ms,
-            election_timeout_max: self.election_max_ms,
+            // `RaftTimers` sends the heartbeats and starts the elections.
+            enable_tick: false,
+            // So these three only limit how late a reply may be: to a heartbeat, to a vote request, and from a majority.
+            heartbeat_interval: patience - 2,
+            election_timeout_min: patience - 1,
+            election_timeout_max: patience,
             // Never skip a heartbeat, because each one confirms the quorum.
             heartbeat_min_interval: Some(0),
             // A member that was cut off must not raise the term when it comes back.
             enable_pre_vote: Some(true),
             // A restarted leader has forgotten the leases that it granted, so it must be elected again.
             enable_leader_restore: Some(false),
-            // A leader without quorum pauses its heartbeats, so that a follower that it still reaches can vote for another. The
-            // pause covers at least one leader lease (the maximum election timeout) and one election.
-            quorum_loss_probe_interval: Some(5 * self.election_max_ms / 2),
+            // A leader without quorum pauses its heartbeats, so that a follower that it still reaches can vote for another.
+            // openraft allows no shorter pause.
+            quorum_loss_probe_interval: Some(2 * patience),
             // Do not accept a follower whose log has lost entries. Such a log counts as a different log.
             allow_log_reversion: Some(false),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
             max_in_snapshot_log_to_keep: KEEP_ENTRIES,
             replication_lag_threshold: 2 * SNAPSHOT_EVERY,
-            install_snapshot_timeout: (5 * self.election_max_ms).max(2000),
+            install_snapshot_timeout: (2 * patience).max(2000),
             // A peer that comes back is found again within one election time-out.
             backoff: format!("{0}ms {1}ms ...{2}ms", self.heartbeat_ms, 2 * self.heartbeat_ms, self.election_max_ms),
             // Disables unused per-entry timing statistics.

@@ -1,31 +1,32 @@
-//! Drives Raft's timers.
+//! Sends a leader's heartbeats, and starts a follower's elections.
 //!
-//! openraft's ticker checks five times per heartbeat whether a heartbeat or an election is due. On a leader, or on a follower
-//! that receives its leader's messages, these checks add no safety and cause half of all wake-ups. So this module enables the
-//! ticker only while an election may be due.
-//!
-//! ```text
-//!   leader      this module sends heartbeats by the [`HeartbeatSchedule`]                             ticker off
-//!   follower    hears its leader: no election is due for the minimum election timeout                 ticker off
-//!               silence ─► ticker on, until a leader is heard again
-//! ```
+//! openraft has one set of timeouts for two purposes: when to suspect the leader, and when to give up on a reply. The first must
+//! be short and the second long. So openraft gets the long ones (`Timings::config`), its ticker stays off, and this module
+//! suspects the leader, sooner or later according to the measured [`Delays`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::{Fatal, RaftError};
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Instant as _, ServerState};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::heartbeat::HeartbeatSchedule;
-use crate::raft::{Metrics, Raft};
+use crate::peer::{Delays, Peers};
+use crate::raft::{Metrics, Raft, Types, Vote};
 
-/// Sends heartbeats, and turns openraft's ticker on and off, until Raft stops.
+/// No member has this ID.
+const NOBODY: u64 = 0;
+
+/// The pause between elections doubles at most this often.
+const BACKOFF_STEPS_MAX: u32 = 4;
+
+/// Runs until Raft stops.
 pub(super) struct RaftTimers {
     pub(super) raft: Raft,
-    pub(super) schedule: HeartbeatSchedule,
-    /// No election is due for this long after a message from the leader.
-    pub(super) election_delay: Duration,
+    pub(super) peers: Arc<Peers>,
     /// When the last message from a leader arrived.
     pub(super) leader_contact: watch::Receiver<Instant>,
 }
@@ -33,54 +34,102 @@ pub(super) struct RaftTimers {
 impl RaftTimers {
     pub(super) async fn run(mut self) {
         let (mut metrics, mut server) = (self.raft.metrics(), self.raft.server_metrics());
+        let mut leader_term = server.borrow_watched().vote.leader_id.term;
         loop {
-            let is_leader = server.borrow_and_update().state == ServerState::Leader;
-            let running = match is_leader {
-                true => self.step_as_leader(&mut metrics).await,
-                false => tokio::select! {
-                    changed = server.changed() => changed.ok(),
-                    result = self.step_as_follower() => result,
-                },
+            let (state, vote) = {
+                let server = server.borrow_and_update();
+                (server.state, server.vote)
             };
-            if running.is_none() {
-                return;
+            if vote.committed {
+                leader_term = vote.leader_id.term;
             }
-        }
-    }
-
-    /// Waits until the next heartbeat is sent or a reply arrives. Returns `None` if Raft has stopped.
-    async fn step_as_leader(&mut self, metrics: &mut Metrics) -> Option<()> {
-        self.raft.runtime_config().tick(false);
-        let now = Instant::now();
-        let due = self.schedule.next_due(now, acked_by_all(metrics, now)).max(now);
-        if due > now {
+            let failed_elections = u32::try_from(vote.leader_id.term.saturating_sub(leader_term + 1)).unwrap_or(u32::MAX);
+            let timers = async {
+                match state {
+                    ServerState::Leader => self.send_heartbeats(&mut metrics).await,
+                    _ => self.start_elections(vote, failed_elections).await,
+                }
+            };
             tokio::select! {
-                biased;
-                () = sleep_until(due) => {}
-                changed = metrics.changed() => return changed.ok(),
+                Ok(()) = server.changed() => {}
+                _stopped = timers => return,
             }
         }
-        self.schedule.record_sent(due, Instant::now());
-        self.raft.trigger().heartbeat().await.ok()
     }
 
-    /// Waits for a message from a leader, or until an election may be due. Returns `None` if Raft has stopped.
-    async fn step_as_follower(&mut self) -> Option<()> {
-        let until = *self.leader_contact.borrow_and_update() + self.election_delay;
-        let due = until <= Instant::now();
-        self.raft.runtime_config().tick(due);
-        tokio::select! {
-            changed = self.leader_contact.changed() => changed.ok(),
-            () = sleep_until(until), if !due => Some(()),
+    /// Each renewal of the database primary's lease also contacts all followers, and postpones the next heartbeat.
+    async fn send_heartbeats(&self, metrics: &mut Metrics) -> Option<()> {
+        let interval = self.peers.delays.timings().heartbeat_interval();
+        loop {
+            self.raft.trigger().heartbeat().await.ok()?;
+            let mut sent = Instant::now();
+            while sent.elapsed() < interval {
+                sleep_until(sent + interval).await;
+                sent = sent.max(acked_by_all(metrics).unwrap_or(sent));
+            }
+        }
+    }
+
+    /// Asks for pre-votes whenever no leader is heard. They change nothing until a majority misses the leader too.
+    async fn start_elections(&mut self, vote: Vote, failed_elections: u32) -> Option<()> {
+        let delays = &self.peers.delays;
+        let mut leader_may_live = vote.committed;
+        loop {
+            let now = Instant::now();
+            // An election must have the time to end before the next one replaces it.
+            let grace = if leader_may_live { delays.leader_timeout(now) } else { delays.call_timeout(Duration::ZERO, now) };
+            let timings = delays.timings();
+            let pause = Duration::from_millis(rand::random_range(timings.election_min_ms..timings.election_max_ms));
+            let due = now + grace + pause * (1 << failed_elections.min(BACKOFF_STEPS_MAX));
+            leader_may_live = tokio::select! {
+                biased;
+                changed = self.leader_contact.changed() => changed.ok().map(|()| true)?,
+                () = sleep_until(due) => false,
+            };
+            if !leader_may_live {
+                give_up_on_leader(&self.raft).await.ok()?;
+                self.raft.trigger().elect(true).await.ok()?;
+            }
         }
     }
 }
 
+/// Answers a request for a vote or a pre-vote. A member that still hears its leader grants none, unless that leader hands over.
+pub(crate) async fn answer_candidate(
+    raft: &Raft,
+    (delays, leader_contact): (&Delays, Instant),
+    request: VoteRequest<Types>,
+    is_pre_vote: bool,
+) -> Result<VoteResponse<Types>, RaftError<Types>> {
+    if !request.leadership_transfer {
+        let vote = raft.server_metrics().borrow_watched().vote;
+        if vote.committed && leader_contact.elapsed() < delays.leader_timeout(Instant::now()) {
+            return Ok(VoteResponse::new(vote, None, false));
+        }
+        give_up_on_leader(raft).await?;
+    }
+    if is_pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await }
+}
+
+/// Ends the time in which openraft refuses to vote against its leader, as if that leader handed over to nobody. No read relies on
+/// that time.
+async fn give_up_on_leader(raft: &Raft) -> Result<(), Fatal<Types>> {
+    let (state, vote) = {
+        let server = raft.server_metrics();
+        let server = server.borrow_watched();
+        (server.state, server.vote)
+    };
+    if state != ServerState::Leader && vote.committed {
+        let _no_target = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, NOBODY, None)).await?;
+    }
+    Ok(())
+}
+
 /// The send time of the newest message that all other members acknowledged: a heartbeat, entries or a lease renewal round.
-fn acked_by_all(metrics: &mut Metrics, now: Instant) -> Option<Instant> {
+fn acked_by_all(metrics: &mut Metrics) -> Option<Instant> {
     let metrics = metrics.borrow_and_update();
     let others = metrics.heartbeat.as_ref()?.iter().filter(|(id, _)| **id != metrics.id);
     let oldest =
         others.map(|(_, sent)| sent.map(|sent| sent.elapsed())).try_fold(Duration::ZERO, |oldest, age| Some(oldest.max(age?)))?;
-    now.checked_sub(oldest)
+    Instant::now().checked_sub(oldest)
 }

@@ -33,7 +33,8 @@ impl Consensus {
         let stopped = |error: String| MembershipError::Unknown(error);
         self.raft().trigger().transfer_leader(to.0).await.map_err(|error| stopped(error.to_string()))?;
         // Abort a stuck transfer from a separate task, because the caller may stop waiting earlier.
-        tokio::spawn(abort_transfer(self.raft(), view.term, to, self.timings().max_leader_silence()));
+        let delay = self.peers().delays.call_timeout(self.timings().max_leader_silence(), tokio::time::Instant::now());
+        tokio::spawn(abort_transfer(self.raft(), view.term, to, delay));
         let waited = tokio::time::timeout(timeout, leadership.wait_for(|leadership| leadership.leader == Some(to))).await;
         let unknown = || MembershipError::Unknown(format!("{to} did not become Raft leader within {} ms", timeout.as_millis()));
         waited.map_err(|_| unknown())?.map(drop).map_err(|error| stopped(error.to_string()))

@@ -16,9 +16,12 @@ use tokio::task::JoinHandle;
 /// A connection with no request in flight.
 pub(super) struct Connection<S> {
     stream: S,
-    /// Notified when the connection closes.
-    on_close: Arc<Notify>,
+    on_close: Arc<OnClose>,
 }
+
+/// Whom to notify when a connection of one link closes. Each open connection holds a reference.
+#[derive(Default)]
+pub(super) struct OnClose(pub(super) Arc<Notify>);
 
 /// A pooled connection. It closes when dropped, or if the peer sends anything.
 pub(super) struct IdleConnection<S> {
@@ -41,7 +44,7 @@ pub(super) enum SendError {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Connection<S> {
-    pub(super) fn new(stream: S, on_close: Arc<Notify>) -> Self {
+    pub(super) fn new(stream: S, on_close: Arc<OnClose>) -> Self {
         Self { stream, on_close }
     }
 
@@ -81,7 +84,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Connection<S> {
 
 impl<S> Drop for Connection<S> {
     fn drop(&mut self) {
-        self.on_close.notify_one();
+        self.on_close.0.notify_one();
     }
 }
 

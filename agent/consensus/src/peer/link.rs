@@ -1,7 +1,6 @@
 //! The connection pool for one traffic class and one peer.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,21 +12,21 @@ use hyper_util::rt::TokioIo;
 use regent_core::MemberId;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::connection::{Connection, HttpReply, IdleConnection, SendError};
+use super::connection::{Connection, HttpReply, IdleConnection, OnClose, SendError};
 use super::socket;
 use super::{AddressBook, CallError, TIMEOUT_HEADER, TrafficClass};
 use crate::tls::{PeerName, Tls};
 
 /// The limit on concurrent requests. Further requests wait, within their deadline.
-const IN_FLIGHT_MAX: usize = 16;
+const IN_FLIGHT_MAX: usize = 24;
 
 /// The maximum number of idle connections in the pool.
-const IDLE_MAX: usize = 2;
+const IDLE_MAX: usize = 4;
 
 /// The read buffer for a streamed body, in bytes.
 const STREAM_BUFFER: usize = 64 << 10;
@@ -41,9 +40,32 @@ pub(crate) struct Link {
     address_book: Arc<AddressBook>,
     dead_peer_timeout: Duration,
     idle: Mutex<Vec<IdleConnection<Stream>>>,
-    slots: Semaphore,
-    /// Notified whenever a connection closes.
-    on_close: Arc<Notify>,
+    slots: Arc<Semaphore>,
+    on_close: Arc<OnClose>,
+}
+
+/// What a caller shares with its exchange. A request whose caller has gone, or was told that it is not sent, must never be sent.
+struct Attempt {
+    deadline: Instant,
+    is_sent: Mutex<bool>,
+}
+
+impl Attempt {
+    /// The time left, unless it is too late to send.
+    fn begin_send(&self) -> Option<Duration> {
+        let mut is_sent = self.is_sent();
+        let left = self.deadline.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())?;
+        *is_sent = true;
+        Some(left)
+    }
+
+    fn is_sent(&self) -> MutexGuard<'_, bool> {
+        self.is_sent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn no_connection(limit: Duration) -> String {
+    format!("no connection within {} ms", limit.as_millis())
 }
 
 impl Link {
@@ -62,54 +84,51 @@ impl Link {
             address_book,
             dead_peer_timeout,
             idle: Mutex::default(),
-            slots: Semaphore::new(IN_FLIGHT_MAX),
-            on_close,
+            slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            on_close: Arc::new(OnClose(on_close)),
         }
     }
 
-    /// Posts `body` and waits at most `timeout` for the reply.
-    pub(crate) async fn exchange(&self, path: &str, body: Bytes, timeout: Duration) -> Result<HttpReply, CallError> {
-        let deadline = Instant::now() + timeout;
-        let sent = AtomicBool::new(false);
-        let had_idle = !self.idle().is_empty();
-        let outcome = timeout_at(deadline, self.try_exchange(path, body, deadline, &sent)).await;
-        match outcome {
-            Ok(Ok(reply)) => Ok(reply),
-            Ok(Err(SendError::NotSent(reason))) => Err(CallError::Unreachable { to: self.to, reason }),
-            Ok(Err(SendError::Sent(reason))) => {
-                self.idle().clear();
-                Err(CallError::Broken { to: self.to, reason })
-            }
-            Err(_) => {
-                // Drop the pooled connections: they use the same route, and would time out too. But if the pool was empty when
-                // this request began, keep any connection that was added since. When a handshake takes longer than the request
-                // timeout, a request can succeed only on a connection that was opened in advance.
-                if had_idle {
-                    self.idle().clear();
-                }
-                if sent.load(Ordering::Relaxed) {
-                    Err(CallError::Timeout { to: self.to, after: timeout })
-                } else {
-                    let reason = format!("no connection within {} ms", timeout.as_millis());
-                    Err(CallError::Unreachable { to: self.to, reason })
-                }
-            }
+    /// Posts `body` and waits at most `limit` for the reply.
+    ///
+    /// The exchange goes on a while longer, so that its connection returns to the pool. Otherwise each late reply would cost a
+    /// handshake, which makes a slow member slower.
+    pub(crate) async fn exchange(
+        self: &Arc<Self>,
+        path: &'static str,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<HttpReply, CallError> {
+        let (to, deadline) = (self.to, Instant::now() + limit);
+        let Ok(Ok(slot)) = timeout_at(deadline, Arc::clone(&self.slots).acquire_owned()).await else {
+            return Err(CallError::Unreachable { to, reason: no_connection(limit) });
+        };
+        let attempt = Arc::new(Attempt { deadline, is_sent: Mutex::new(false) });
+        let exchange = Arc::clone(self).try_exchange(path, body, Arc::downgrade(&attempt), slot);
+        let task = tokio::spawn(timeout_at(deadline + self.dead_peer_timeout * 2, exchange));
+        match timeout_at(deadline, task).await {
+            Ok(Ok(Ok(Ok(reply)))) => Ok(reply),
+            Ok(Ok(Ok(Err(SendError::NotSent(reason))))) => Err(CallError::Unreachable { to, reason }),
+            Ok(Ok(Ok(Err(SendError::Sent(reason))))) => Err(CallError::Broken { to, reason }),
+            _ if *attempt.is_sent() => Err(CallError::Timeout { to, after: limit }),
+            _ => Err(CallError::Unreachable { to, reason: no_connection(limit) }),
         }
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        Arc::strong_count(&self.on_close) > 1
     }
 
     /// Dials a connection in advance if there is none.
-    pub(super) async fn preconnect(&self, timeout: Duration) -> Result<(), String> {
+    pub(super) async fn preconnect(&self) -> Result<(), String> {
         {
             let mut idle = self.idle();
             idle.retain(|connection| !connection.is_closed());
-            // Preconnect the heartbeat link even while it is in use. Failing heartbeats keep it busy constantly, so it would
-            // otherwise never get a connection in advance.
-            let in_use = self.class != TrafficClass::Heartbeat && self.slots.available_permits() < IN_FLIGHT_MAX;
-            if !idle.is_empty() || in_use {
+            if !idle.is_empty() || self.slots.available_permits() < IN_FLIGHT_MAX {
                 return Ok(());
             }
         }
-        let connection = tokio::time::timeout(timeout, self.connect()).await.map_err(|_| "timed out".to_owned())??;
+        let connection = timeout(self.dead_peer_timeout * 2, self.connect()).await.map_err(|_| "timed out".to_owned())??;
         self.return_to_pool(connection);
         Ok(())
     }
@@ -134,8 +153,13 @@ impl Link {
         tokio::time::timeout(timeout, exchange).await.map_err(|_| CallError::Timeout { to: self.to, after: timeout })?
     }
 
-    async fn try_exchange(&self, path: &str, body: Bytes, deadline: Instant, sent: &AtomicBool) -> Result<HttpReply, SendError> {
-        let _slot = self.slots.acquire().await.map_err(|error| SendError::NotSent(error.to_string()))?;
+    async fn try_exchange(
+        self: Arc<Self>,
+        path: &str,
+        body: Bytes,
+        attempt: Weak<Attempt>,
+        _slot: OwnedSemaphorePermit,
+    ) -> Result<HttpReply, SendError> {
         let mut reused = self.take_idle().await;
         loop {
             let fresh = reused.is_none();
@@ -143,9 +167,11 @@ impl Link {
                 Some(connection) => connection,
                 None => self.connect().await.map_err(SendError::NotSent)?,
             };
-            let left = deadline.saturating_duration_since(Instant::now());
+            let Some(left) = attempt.upgrade().and_then(|attempt| attempt.begin_send()) else {
+                self.return_to_pool(connection);
+                return Err(SendError::NotSent("the connection was opened too late".to_owned()));
+            };
             let request = self.request(Method::POST, path, body.clone(), left).map_err(SendError::NotSent)?;
-            sent.store(true, Ordering::Relaxed);
             match Box::pin(connection.exchange(request, self.class.body_max())).await {
                 Ok((reply, reusable)) => {
                     if let Some(connection) = reusable {
@@ -154,8 +180,12 @@ impl Link {
                     return Ok(reply);
                 }
                 // The peer had closed the pooled connection, so retry on a new one.
-                Err(SendError::NotSent(_)) if !fresh => sent.store(false, Ordering::Relaxed),
-                Err(error) => return Err(error),
+                Err(SendError::NotSent(_)) if !fresh => attempt.upgrade().iter().for_each(|attempt| *attempt.is_sent() = false),
+                Err(error) => {
+                    // The pooled connections use the same route.
+                    self.clear();
+                    return Err(error);
+                }
             }
         }
     }
@@ -198,7 +228,9 @@ impl Link {
     /// Connects, and checks that the certificate names the expected member.
     async fn dial(&self) -> Result<Stream, String> {
         let address = self.address_book.resolve(self.to).await?;
-        let stream = TcpStream::connect(address).await.map_err(|error| format!("connect to {address}: {error}"))?;
+        let stream =
+            timeout(self.dead_peer_timeout, TcpStream::connect(address)).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let stream = stream.map_err(|error| format!("connect to {address}: {error}"))?;
         socket::configure(&stream, self.dead_peer_timeout).map_err(|error| format!("set socket options: {error}"))?;
         let name = ServerName::try_from(PeerName::dns(self.to)).map_err(|error| error.to_string())?;
         let connector = TlsConnector::from(self.tls.client_config());

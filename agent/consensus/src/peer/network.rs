@@ -16,14 +16,15 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use regent_core::MemberId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::connection::HttpReply;
 use super::{Peers, TrafficClass};
 use crate::raft::{Snapshot, SnapshotMeta, Types, Vote};
 
 pub(crate) const APPEND: &str = "/raft/append";
-/// Marks an [`APPEND`] request whose reply only proves that the follower is alive.
-pub(crate) const HEARTBEAT: &str = "heartbeat";
+/// An [`APPEND`] request whose reply only proves that the follower is alive.
+pub(crate) const HEARTBEAT: &str = "/raft/append?heartbeat";
 pub(crate) const VOTE: &str = "/raft/vote";
 pub(crate) const PRE_VOTE: &str = "/raft/pre-vote";
 pub(crate) const TRANSFER: &str = "/raft/transfer";
@@ -32,9 +33,6 @@ pub(crate) const SNAPSHOT: &str = "/raft/snapshot";
 /// Creates a [`Network`] for each target.
 pub(crate) struct NetworkFactory {
     pub(crate) peers: Arc<Peers>,
-    /// The timeout of a message with entries. The receiver first writes them to disk, which may take longer than the heartbeat
-    /// interval that openraft would allow. Waiting is harmless, because heartbeats have their own connections.
-    pub(crate) append_timeout: Duration,
 }
 
 /// The Raft client for one target.
@@ -42,7 +40,6 @@ pub(crate) struct Network {
     peers: Arc<Peers>,
     to: MemberId,
     class: TrafficClass,
-    append_timeout: Duration,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -57,7 +54,7 @@ impl NetworkFactory {
     fn network(&self, target: u64, node: &openraft::BasicNode, class: TrafficClass) -> Network {
         let to = MemberId(target);
         self.peers.address_book().set_if_absent(to, &node.addr);
-        Network { peers: Arc::clone(&self.peers), to, class, append_timeout: self.append_timeout }
+        Network { peers: Arc::clone(&self.peers), to, class }
     }
 }
 
@@ -74,18 +71,24 @@ impl RaftNetworkFactory<Types> for NetworkFactory {
 }
 
 impl Network {
+    /// Just under openraft's own limit, so that the reason for a failure is kept.
+    fn timeout(&self) -> Duration {
+        self.peers.delays.timings().patience().mul_f64(0.95)
+    }
+
     /// Sends one Raft request and decodes the reply. It reports every failure as `Unreachable`, so that openraft backs off
     /// instead of retrying at once.
     async fn send<Q: Serialize, A: DeserializeOwned>(
         &self,
         class: TrafficClass,
-        path: &str,
+        path: &'static str,
         request: &Q,
-        timeout: Duration,
     ) -> Result<A, Unreachable<Types>> {
         let body = serde_json::to_vec(request).map_err(|error| Unreachable::new(&error))?;
-        let reply = self.peers.link(self.to, class).exchange(path, Bytes::from(body), timeout).await;
+        let sent = Instant::now();
+        let reply = self.peers.link(self.to, class).exchange(path, Bytes::from(body), self.timeout()).await;
         let HttpReply { status, body } = reply.map_err(|error| Unreachable::new(&error))?;
+        self.peers.delays.record_round_trip(sent.elapsed(), Instant::now());
         if !status.is_success() {
             let reason = format!("{} answered {status}: {}", self.to, String::from_utf8_lossy(&body));
             return Err(Unreachable::from_string(reason));
@@ -100,20 +103,20 @@ impl RaftNetworkV2<Types> for Network {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         if self.class == TrafficClass::Heartbeat {
-            return Ok(self.send(TrafficClass::Heartbeat, &format!("{APPEND}?{HEARTBEAT}"), &rpc, option.soft_ttl()).await?);
+            return Ok(self.send(TrafficClass::Heartbeat, HEARTBEAT, &rpc).await?);
         }
-        Ok(self.send(TrafficClass::Append, APPEND, &rpc, self.append_timeout).await?)
+        Ok(self.send(TrafficClass::Append, APPEND, &rpc).await?)
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.send(TrafficClass::Control, VOTE, &rpc, option.soft_ttl()).await?)
+    async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        Ok(self.send(TrafficClass::Control, VOTE, &rpc).await?)
     }
 
-    async fn pre_vote(&mut self, rpc: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.send(TrafficClass::Control, PRE_VOTE, &rpc, option.soft_ttl()).await?)
+    async fn pre_vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        Ok(self.send(TrafficClass::Control, PRE_VOTE, &rpc).await?)
     }
 
     async fn full_snapshot(
@@ -121,22 +124,22 @@ impl RaftNetworkV2<Types> for Network {
         vote: VoteOf<Types>,
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let data = String::from_utf8(snapshot.snapshot).map_err(|error| Unreachable::new(&error))?;
         let message = SnapshotMessage { vote, meta: snapshot.meta, data };
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
-            reply = self.send(TrafficClass::Append, SNAPSHOT, &message, option.soft_ttl()) => Ok(reply?),
+            reply = self.send(TrafficClass::Append, SNAPSHOT, &message) => Ok(reply?),
         }
     }
 
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        Ok(self.send(TrafficClass::Heartbeat, TRANSFER, &request, option.soft_ttl()).await?)
+        Ok(self.send(TrafficClass::Heartbeat, TRANSFER, &request).await?)
     }
 }

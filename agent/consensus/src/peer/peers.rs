@@ -1,6 +1,6 @@
 //! An agent's links to all its peers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -11,26 +11,28 @@ use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
 use serde_json::Value;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::clone_stream::CloneStream;
 use super::connection::HttpReply;
 use super::link::Link;
-use super::{AddressBook, CallError, TrafficClass};
+use super::{AddressBook, CallError, Delays, TrafficClass};
+use crate::Timings;
 use crate::tls::Tls;
 
 pub(crate) struct Peers {
     pub(crate) own_id: MemberId,
     tls: Tls,
     address_book: Arc<AddressBook>,
-    dead_peer_timeout: Duration,
+    pub(crate) delays: Delays,
     links: Mutex<BTreeMap<(MemberId, TrafficClass), Arc<Link>>>,
     /// Notified when a connection closes or a member's address changes.
     pub(super) changed: Arc<Notify>,
 }
 
 impl Peers {
-    pub(crate) fn new(own_id: MemberId, tls: Tls, address_book: Arc<AddressBook>, dead_peer_timeout: Duration) -> Self {
-        Self { own_id, tls, address_book, dead_peer_timeout, links: Mutex::default(), changed: Arc::default() }
+    pub(crate) fn new(own_id: MemberId, tls: Tls, address_book: Arc<AddressBook>, timings: Timings) -> Self {
+        Self { own_id, tls, address_book, delays: Delays::new(timings), links: Mutex::default(), changed: Arc::default() }
     }
 
     pub(crate) fn address_book(&self) -> &AddressBook {
@@ -49,17 +51,22 @@ impl Peers {
 
     pub(crate) fn link(&self, to: MemberId, class: TrafficClass) -> Arc<Link> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        let create = || {
-            Arc::new(Link::new(
-                to,
-                class,
-                self.tls.clone(),
-                Arc::clone(&self.address_book),
-                self.dead_peer_timeout,
-                Arc::clone(&self.changed),
-            ))
-        };
-        Arc::clone(links.entry((to, class)).or_insert_with(create))
+        Arc::clone(links.entry((to, class)).or_insert_with(|| self.new_link(to, class, Arc::clone(&self.changed))))
+    }
+
+    fn new_link(&self, to: MemberId, class: TrafficClass, on_close: Arc<Notify>) -> Arc<Link> {
+        Arc::new(Link::new(to, class, self.tls.clone(), Arc::clone(&self.address_book), self.dead_peer_timeout(), on_close))
+    }
+
+    /// How long a peer's kernel may acknowledge nothing. It does that even for a slow agent, and after an outage a new connection
+    /// gets through sooner than TCP's next retransmission.
+    pub(crate) fn dead_peer_timeout(&self) -> Duration {
+        (self.delays.timings().patience() / 2).max(Duration::from_secs(1))
+    }
+
+    pub(crate) fn connected(&self) -> BTreeSet<MemberId> {
+        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        links.iter().filter(|(_, link)| link.is_connected()).map(|((member, _), _)| *member).collect()
     }
 
     /// Calls another agent.
@@ -69,6 +76,7 @@ impl Peers {
             return Err(refused("a member cannot call itself".to_owned()));
         }
         let body = serde_json::to_vec(request).map_err(|error| refused(format!("encode the request: {error}")))?;
+        let timeout = self.delays.call_timeout(timeout, Instant::now());
         let HttpReply { status, body } =
             self.link(to, TrafficClass::Control).exchange("/control", Bytes::from(body), timeout).await?;
         match status {
@@ -86,15 +94,7 @@ impl Peers {
 
     /// Uses a connection of its own, because an operation may take many seconds and must not occupy one that lease renewals need.
     pub(crate) async fn call_operation(&self, to: MemberId, request: &Value, timeout: Duration) -> Result<Value, CallError> {
-        let link = Link::new(
-            to,
-            TrafficClass::Control,
-            self.tls.clone(),
-            Arc::clone(&self.address_book),
-            self.dead_peer_timeout,
-            Arc::default(),
-        );
-        Self::exchange_operation(&link, to, request, timeout).await
+        self.exchange_operation(&self.new_link(to, TrafficClass::Control, Arc::default()), to, request, timeout).await
     }
 
     pub(crate) async fn call_quick_operation(
@@ -103,10 +103,17 @@ impl Peers {
         request: &Value,
         timeout: Duration,
     ) -> Result<Value, CallError> {
-        Self::exchange_operation(&self.link(to, TrafficClass::Control), to, request, timeout).await
+        self.exchange_operation(&self.link(to, TrafficClass::Control), to, request, timeout).await
     }
 
-    async fn exchange_operation(link: &Link, to: MemberId, request: &Value, timeout: Duration) -> Result<Value, CallError> {
+    async fn exchange_operation(
+        &self,
+        link: &Arc<Link>,
+        to: MemberId,
+        request: &Value,
+        timeout: Duration,
+    ) -> Result<Value, CallError> {
+        let timeout = self.delays.call_timeout(timeout, Instant::now());
         let HttpReply { status, body } = link.exchange("/operation", Bytes::from(request.to_string()), timeout).await?;
         if status != StatusCode::OK {
             return Err(CallError::Refused { to, reason: format!("{status}: {}", truncated_text(&body)) });

@@ -23,13 +23,13 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// For each failing link: the rounds still to skip, and the length of its current backoff.
 type Backoffs = BTreeMap<(MemberId, TrafficClass), (u32, u32)>;
 
-/// Opens missing connections in rounds: at each leader change, and every `period` while one is missing. `period` is also the
-/// connect timeout. A failing link skips 1, 2, 4 … rounds. Ends when Raft stops.
+/// Opens missing connections in rounds: at each leader change, and every `period` while one is missing. A failing link
+/// skips 1, 2, 4 … rounds. Ends when Raft stops.
 pub(crate) async fn keep_connected(peers: Arc<Peers>, mut leadership: watch::Receiver<Leadership>, period: Duration) {
     let mut backoffs = Backoffs::new();
     loop {
         let is_leader = leadership.borrow_and_update().leader == Some(peers.own_id);
-        connect_missing(&peers, is_leader, &mut backoffs, period).await;
+        connect_missing(&peers, is_leader, &mut backoffs).await;
         let missing = async {
             sleep(period).await;
             if backoffs.is_empty() {
@@ -43,7 +43,7 @@ pub(crate) async fn keep_connected(peers: Arc<Peers>, mut leadership: watch::Rec
     }
 }
 
-async fn connect_missing(peers: &Peers, is_leader: bool, backoffs: &mut Backoffs, connect_timeout: Duration) {
+async fn connect_missing(peers: &Peers, is_leader: bool, backoffs: &mut Backoffs) {
     let others = peers.address_book().members().into_iter().filter(|member| *member != peers.own_id);
     let mut due = Vec::new();
     for (member, class) in others.flat_map(|member| TrafficClass::ALL.map(|class| (member, class))) {
@@ -56,8 +56,7 @@ async fn connect_missing(peers: &Peers, is_leader: bool, backoffs: &mut Backoffs
             _ => due.push((member, class)),
         }
     }
-    let connect =
-        |&(member, class): &(MemberId, TrafficClass)| async move { peers.link(member, class).preconnect(connect_timeout).await };
+    let connect = |&(member, class): &(MemberId, TrafficClass)| async move { peers.link(member, class).preconnect().await };
     let results = join_all(due.iter().map(connect)).await;
     for (key, result) in due.into_iter().zip(results) {
         let before = backoffs.remove(&key).map_or(0, |(_, rounds)| rounds);

@@ -22,6 +22,7 @@ use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper::body::{Body as _, Frame, Incoming};
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
 use regent_connlimit::{Eviction, Limiter, Limits, Slot};
@@ -40,8 +41,9 @@ use super::budget::Budgets;
 use super::clone_stream::{CHUNK_TIMEOUT, RECEIVER_TIMEOUT};
 use super::inbound::{Body, serve};
 use super::network::{APPEND, HEARTBEAT, PRE_VOTE, SNAPSHOT, SnapshotMessage, TRANSFER, VOTE};
-use super::{CONTROL_BODY_MAX, PeerHandler, RAFT_BODY_MAX, TIMEOUT_HEADER, socket};
+use super::{CONTROL_BODY_MAX, Delays, PeerHandler, RAFT_BODY_MAX, TIMEOUT_HEADER, socket};
 use crate::consensus::propose::Proposer;
+use crate::consensus::timers::answer_candidate;
 use crate::raft::{CurrentRaft, Snapshot, Types, Vote};
 use crate::store::{AppliedState, LogStore};
 use crate::tls::{Holder, Tls};
@@ -53,6 +55,7 @@ const NO_ID: MemberId = MemberId(0);
 const DECLARED_LOST: &str = "was declared lost: it must join as a new member";
 const REMOVED: &str =
     "was removed from the cluster: its certificate is no longer accepted; to join again it needs one for a new id";
+const LEADS_ALONE: &str = "this member has the only vote, and accepts no other leader";
 const JOIN_ONLY: &str = "a joining member may only request admission";
 const OWN_JOIN_ONLY: &str = "is not a member: it may only ask about its own admission";
 
@@ -62,6 +65,7 @@ const HANDSHAKE_LIMITS: Limits = Limits { all: 256, each: 32, yields: Eviction::
 const MEMBER_LIMITS: Limits = Limits { all: 512, each: 96, yields: Eviction::Oldest };
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+const HEARTBEAT_DISK_WAIT: Duration = Duration::from_millis(75);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Server {
@@ -70,7 +74,6 @@ pub(crate) struct Server {
     pub(crate) log: LogStore,
     pub(crate) handler: Arc<dyn PeerHandler>,
     pub(crate) proposer: Proposer,
-    pub(crate) dead_peer_timeout: Duration,
     pub(crate) budgets: Budgets,
     /// Whether this member may take part in Raft.
     pub(crate) admitted: Arc<AtomicBool>,
@@ -131,11 +134,14 @@ impl Server {
     }
 
     async fn serve_connection(self: Arc<Self>, stream: TcpStream, slot: Slot, callers: &Arc<Limiter>) -> Result<(), String> {
-        socket::configure(&stream, self.dead_peer_timeout).map_err(|error| error.to_string())?;
+        socket::configure(&stream, self.proposer.peers.dead_peer_timeout()).map_err(|error| error.to_string())?;
         let socket = stream.as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
         let (revision, config) = self.tls.server_config_with_revision();
         // Boxed, so that an idle task holds no memory for a handshake or a request.
-        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(TlsAcceptor::from(config).accept(stream)));
+        let handshake = tokio::time::timeout(
+            self.delays().timings().patience().max(HANDSHAKE_TIMEOUT),
+            Box::pin(TlsAcceptor::from(config).accept(stream)),
+        );
         let stream = tokio::select! {
             stream = handshake => Box::new(stream.map_err(|_| "handshake timed out".to_owned())?.map_err(|error| format!("TLS: {error}"))?),
             () = slot.evicted() => return Err("too many unfinished handshakes from this address".to_owned()),
@@ -201,6 +207,9 @@ impl Server {
         if kind == RequestKind::Raft && !self.admitted.load(Ordering::Acquire) {
             return Err((StatusCode::SERVICE_UNAVAILABLE, "not admitted to the cluster yet".to_owned()));
         }
+        if kind == RequestKind::Raft && self.leads_alone() {
+            return Err((StatusCode::CONFLICT, LEADS_ALONE.to_owned()));
+        }
         let max = if kind == RequestKind::Raft { RAFT_BODY_MAX } else { CONTROL_BODY_MAX };
         let size = request.body().size_hint().upper().and_then(|size| usize::try_from(size).ok()).unwrap_or(max);
         let _permit = self.budgets.reserve(self.quota_id(from), size).await;
@@ -221,28 +230,24 @@ impl Server {
                 self.serve_clone(caller, slot).await
             }
             (&Method::POST, APPEND) => {
-                let heartbeat = request.uri().query() == Some(HEARTBEAT);
+                let heartbeat = request.uri().path_and_query().is_some_and(|target| target == HEARTBEAT);
                 let rpc: AppendEntriesRequest<Types> = read_json(request, RAFT_BODY_MAX).await?;
                 check_sender(from, &rpc.vote)?;
                 if heartbeat && rpc.entries.is_empty() {
-                    return self.heartbeat(rpc, timeout / 2).await;
+                    return self.heartbeat(rpc, HEARTBEAT_DISK_WAIT.min(timeout / 2)).await;
                 }
                 let arrived = Instant::now();
                 let reply = self.raft.get().append_entries(rpc).await;
                 if reply.as_ref().is_ok_and(accepts_leader) {
-                    self.leader_contact.send_replace(arrived);
+                    self.record_leader_contact(arrived);
                 }
                 raft_reply(reply)
             }
-            (&Method::POST, VOTE) => {
+            (&Method::POST, VOTE | PRE_VOTE) => {
                 let rpc: VoteRequest<Types> = read_json(request, RAFT_BODY_MAX).await?;
                 check_sender(from, &rpc.vote)?;
-                raft_reply(self.raft.get().vote(rpc).await)
-            }
-            (&Method::POST, PRE_VOTE) => {
-                let rpc: VoteRequest<Types> = read_json(request, RAFT_BODY_MAX).await?;
-                check_sender(from, &rpc.vote)?;
-                raft_reply(self.raft.get().pre_vote(rpc).await)
+                let leader_contact = *self.leader_contact.borrow();
+                raft_reply(answer_candidate(&self.raft.get(), (self.delays(), leader_contact), rpc, path == PRE_VOTE).await)
             }
             (&Method::POST, TRANSFER) => {
                 let rpc: TransferLeaderRequest<Types> = read_json(request, RAFT_BODY_MAX).await?;
@@ -271,9 +276,26 @@ impl Server {
             Err(_) => return Err((StatusCode::SERVICE_UNAVAILABLE, "the vote is not on disk yet".to_owned())),
         };
         if reply.as_ref().is_ok_and(accepts_leader) {
-            self.leader_contact.send_replace(arrived);
+            self.record_leader_contact(arrived);
         }
         raft_reply(reply)
+    }
+
+    fn delays(&self) -> &Delays {
+        &self.proposer.peers.delays
+    }
+
+    fn record_leader_contact(&self, arrived: Instant) {
+        let before = self.leader_contact.send_replace(arrived);
+        self.delays().record_gap(arrived.saturating_duration_since(before), arrived);
+    }
+
+    /// Whether this member is the only voter, and has voted for itself. No other member can then be elected, unless it has made
+    /// itself the only voter too. Raft would let one of the two overwrite the other's log, and reclone its data.
+    fn leads_alone(&self) -> bool {
+        let (me, server) = (self.proposer.own_id.0, self.raft.get().server_metrics());
+        let server = server.borrow_watched();
+        server.vote.leader_id.voted_for == me && server.membership_config.voter_ids().eq([me])
     }
 
     /// Verifies the caller's certificate again if this agent has reloaded its TLS files since the last check. If the certificate
@@ -324,6 +346,7 @@ impl Server {
             return PeerReply::Failed(reason);
         }
         match request {
+            PeerRequest::Order(_) if self.leads_alone() => PeerReply::Failed(LEADS_ALONE.to_owned()),
             // Times out slightly before the caller does, so that the caller gets the "outcome unknown" reply.
             PeerRequest::Propose(command) => self.proposer.handle_forwarded(command, timeout.mul_f64(0.9)).await,
             request => self.handler.handle(from, request).await,

@@ -95,8 +95,19 @@ impl StateMachine {
         let (index, term) = self.applied.map_or((0, 0), |id| (id.index, id.leader_id.term));
         // Never publish an older state, which a restarted Raft instance produces while it replays its log.
         if index >= self.published.borrow().index {
-            self.published.send_replace(AppliedState { index, term, state: Arc::clone(&self.state) });
+            self.published.send_replace(AppliedState { index, term, state: self.usable_state() });
         }
+    }
+
+    /// The state with timings that let the cluster elect a leader, and so accept their correction. The stored state keeps what
+    /// was committed, because it must be the same in every release.
+    fn usable_state(&self) -> Arc<ClusterState> {
+        let Some(settings) = self.state.settings.within_limits() else { return Arc::clone(&self.state) };
+        if self.published.borrow().state.settings != settings {
+            let stored = self.state.settings.check_new().err();
+            tracing::warn!(stored, "Ignoring a stored timing. Set it again with `regentctl config set`");
+        }
+        Arc::new(ClusterState { settings, ..ClusterState::clone(&self.state) })
     }
 
     pub(crate) fn has_clones(&self) -> bool {

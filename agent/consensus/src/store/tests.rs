@@ -178,10 +178,15 @@ async fn failed_write_stops_raft_permanently() {
     certs::create(dir.path(), "shop", &[(1, String::new())]).unwrap();
     let files = certs::files(dir.path(), MemberId(1));
     let tls = Tls::load(&files.ca, &files.cert, &files.key).unwrap();
-    let peers = Arc::new(Peers::new(MemberId(1), tls, Arc::new(AddressBook::default()), Duration::from_secs(1)));
+    let peers = Arc::new(Peers::new(
+        MemberId(1),
+        tls,
+        Arc::new(AddressBook::default()),
+        crate::Timings { heartbeat_ms: 100, election_min_ms: 300, election_max_ms: 600 },
+    ));
     let timings = Timings { heartbeat_ms: 20, election_min_ms: 60, election_max_ms: 120 };
     let config = Arc::new(timings.config("shop").validate().unwrap());
-    let factory = NetworkFactory { peers, append_timeout: Duration::from_secs(1) };
+    let factory = NetworkFactory { peers };
     let raft = Raft::new(1, config, factory, log.clone(), machine).await.unwrap();
     raft.initialize(BTreeMap::from([(1, BasicNode::new("127.0.0.1:1"))])).await.unwrap();
     raft.wait(Some(Duration::from_secs(10))).current_leader(1, "the only voter leads").await.unwrap();

@@ -57,7 +57,7 @@ async fn either_side_detects_the_close_of_an_idle_connection() {
     let (client, peer) = connected_pair();
     let (on_close, idle) = (Arc::clone(&client.on_close), client.into_idle());
     drop(peer);
-    on_close.notified().await;
+    on_close.0.notified().await;
     assert!(idle.is_closed() && idle.reactivate().await.is_none());
     let (client, mut peer) = connected_pair();
     drop(client.into_idle());
