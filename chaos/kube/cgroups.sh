@@ -24,6 +24,9 @@ make_cgroups() {
         sed 's/[^ ]*/+&/g' "$root/$part/cgroup.controllers" >"$root/$part/cgroup.subtree_control"
       fi
     done
+    # All nodes share this group, so with the default weight their pods would together get less than one busy process beside it.
+    [ ! -e "$root/rk-$name/cpu.shares" ] || echo 65536 >"$root/rk-$name/cpu.shares"
+    [ ! -e "$root/rk-$name/cpu.weight" ] || echo 6400 >"$root/rk-$name/cpu.weight"
   done
 }
 

@@ -65,7 +65,8 @@ agent:
   # -- Resources of the injected agent. In a Guaranteed pod, requests equal limits: the memory limit and at least 250m of CPU.
   # With the `router` endpoint, such a pod gets the full CPU limit.
   resources:
-    requests: { cpu: 50m, memory: 64Mi }
+    # The CPU request is the agent's weight beside a busy server. It uses about a tenth of it.
+    requests: { cpu: 200m, memory: 64Mi }
     # Limits are set so that a ResourceQuota admits the pod.
     limits: { cpu: "1", memory: 256Mi }
   # -- Target port of the primary's EndpointSlice: `database` or `router`. The router forwards connections that still arrive at

@@ -3,7 +3,9 @@
 //! The supervisor competes for the same CPUs, and lease renewals wait during the check. So the check stops reading `/proc` as
 //! soon as it has found enough runnable threads.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use regent_sys::fs;
 use rustix::process::Pid;
@@ -16,6 +18,33 @@ const RUNNABLE_PER_CPU: usize = 4;
 const MIN_RUNNABLE: usize = 8;
 /// The maximum number of tasks to inspect.
 const MAX_TASKS: usize = 10_000;
+
+/// The most tasks whose wait for a CPU is measured.
+const TIMED_TASKS: usize = 128;
+
+/// Measures how long the server's tasks wait for a CPU. That shows busy neighbours, which few runnable threads do not.
+#[derive(Debug, Default)]
+pub(crate) struct CpuWait {
+    /// Each task's total wait in nanoseconds, at the last call.
+    before: Option<(Instant, BTreeMap<PathBuf, u64>)>,
+}
+
+impl CpuWait {
+    /// Whether the waits since the last call add up to half of that time.
+    pub(crate) fn is_long(&mut self, server: Pid) -> bool {
+        let read = |task: PathBuf| {
+            let waited = fs::read_to_string(task.join("schedstat")).ok()?.split(' ').nth(1)?.parse().ok()?;
+            Some((task, waited))
+        };
+        let waits: BTreeMap<PathBuf, u64> = tasks(server).take(TIMED_TASKS).filter_map(read).collect();
+        let is_long = self.before.take().is_some_and(|(at, before)| {
+            let added = waits.iter().filter_map(|(task, waited)| waited.checked_sub(*before.get(task)?));
+            Duration::from_nanos(added.sum()) > at.elapsed() / 2
+        });
+        self.before = Some((Instant::now(), waits));
+        is_long && proc_fs::is_own_namespace()
+    }
+}
 
 /// Whether the server has too many runnable threads right now. The CPU count respects affinity and quota.
 pub(crate) fn is_saturated(server: Pid) -> bool {

@@ -24,6 +24,7 @@ use crate::agent_link::{AgentLink, Ticket};
 use crate::block_device::BlockDevice;
 use crate::clock::to_timespec;
 use crate::control_socket::ControlSocket;
+use crate::cpu_saturation::CpuWait;
 use crate::data_reader::DataReader;
 use crate::error::Error;
 use crate::log::Log;
@@ -87,6 +88,8 @@ struct Daemon {
     usage_meter: UsageMeter,
     data_reader: DataReader,
     device: Option<BlockDevice>,
+    cpu_wait: CpuWait,
+    child_nice: Option<i32>,
     log: Log,
     server: Option<Server>,
     job: Option<Job>,
@@ -151,6 +154,8 @@ impl Daemon {
         log.info(&format!("listens on {}", setup.options.socket.display()));
         Ok(Self {
             device: BlockDevice::of(setup.options.data_parent()),
+            cpu_wait: CpuWait::default(),
+            child_nice: crate::priority::raise(setup.in_container),
             setup,
             nonce: random_nonce()?,
             socket,

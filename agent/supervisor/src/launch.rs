@@ -33,6 +33,8 @@ pub(crate) struct LaunchSpec {
     pub(crate) parent: u32,
     /// The `oom_score_adj` for the program: the supervisor's value from before it exempted itself from the OOM killer.
     pub(crate) oom_score_adj: Option<i32>,
+    /// The nice value for the program, which must not inherit the supervisor's priority.
+    pub(crate) nice: Option<i32>,
     pub(crate) cwd: PathBuf,
     /// A file or FIFO in the run directory.
     pub(crate) stdin: Option<PathBuf>,
@@ -91,6 +93,10 @@ fn exec_spec(spec: &LaunchSpec, more_args: &[OsString]) -> Result<std::convert::
     rustix::process::setsid().map_err(Error::system("create a session"))?;
     if let Some(value) = spec.oom_score_adj {
         fs::write("/proc/self/oom_score_adj", value.to_string()).map_err(Error::system("reset oom_score_adj"))?;
+    }
+    if let Some(nice) = spec.nice {
+        // Only a sandbox forbids a lower priority, and the program runs without it too.
+        let _ = rustix::process::setpriority_process(None, nice);
     }
     if let Some(root) = &spec.root {
         rustix::process::chroot(root).map_err(Error::path("change the root directory to", root))?;

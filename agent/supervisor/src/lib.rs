@@ -39,6 +39,7 @@ mod old_binaries;
 mod options;
 mod outer;
 pub mod persisted;
+mod priority;
 mod probe;
 mod proc_fs;
 mod process_tree;

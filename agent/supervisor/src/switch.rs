@@ -188,7 +188,9 @@ impl DeadManSwitch {
                         continue;
                     }
                     Some(Duration::ZERO) => {
-                        self.fire(state);
+                        if !state.extend_after_pause(Clocks::now()) {
+                            self.fire(state);
+                        }
                         continue;
                     }
                     Some(left) => Some(to_timespec(sleep_time(left))),
@@ -204,7 +206,7 @@ impl DeadManSwitch {
 
     fn stop_processes(&self, state: &mut State) {
         process_tree::signal_namespace(Signal::STOP);
-        state.suspension.get_or_insert_with(|| Suspension { started_at: Clocks::now(), confirmed: false });
+        state.suspension.get_or_insert_with(|| Suspension { started_at: Clocks::now(), confirmed: false, extensions: 0 });
         self.main_waker.wake();
     }
 

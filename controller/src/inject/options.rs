@@ -32,7 +32,7 @@ impl Options {
             image: image.to_owned(),
             pull_policy: "IfNotPresent".to_owned(),
             resources: json!({
-                "requests": { "cpu": "50m", "memory": "64Mi" },
+                "requests": { "cpu": "200m", "memory": "64Mi" },
                 "limits": { "cpu": "1", "memory": "128Mi" },
             }),
             slice_port: SlicePort::default(),

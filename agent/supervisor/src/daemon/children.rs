@@ -133,6 +133,7 @@ impl Daemon {
             account: self.setup.account.clone(),
             parent: std::process::id(),
             oom_score_adj: self.setup.oom_score_adj,
+            nice: self.child_nice,
             cwd: self.setup.options.data_parent().to_path_buf(),
             stdin: None,
             stdout: None,

@@ -85,13 +85,14 @@ impl Daemon {
                 Ok(Some(RpcReply::Ok))
             }
             Rpc::Listen => self.running_server().map(|server| Some(RpcReply::Said { words: server.output_tail.text() })),
-            Rpc::Crowd => self.running_server().map(|server| {
-                Some(RpcReply::Crowd {
-                    is_there: crate::cpu_saturation::is_saturated(server.pid),
-                    idle_mark: crate::cpu_saturation::idle_context_switches(server.pid),
+            Rpc::Crowd => {
+                let server = self.running_server()?.pid;
+                Ok(Some(RpcReply::Crowd {
+                    is_there: self.cpu_wait.is_long(server) || crate::cpu_saturation::is_saturated(server),
+                    idle_mark: crate::cpu_saturation::idle_context_switches(server),
                     disk_writes: self.device.as_ref().and_then(BlockDevice::completed_writes),
-                })
-            }),
+                }))
+            }
             // Refuse while output is queued: a backlog of large replies would end the connection that renews the lease.
             Rpc::Log | Rpc::ReadData(_) if self.agent_link.as_ref().is_some_and(AgentLink::has_output) => {
                 Err(Error::Refused("the supervisor is busy".to_owned()))

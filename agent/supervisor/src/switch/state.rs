@@ -11,6 +11,8 @@ use crate::protocol::Expiry;
 /// A deadline further ahead than this is refused, because it cannot come from this machine's clocks.
 const MAX_DEADLINE_AHEAD: Duration = Duration::from_secs(3600);
 
+const EXTENSIONS_MAX: u32 = 8;
+
 /// The parameters of a request to arm the switch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ArmRequest {
@@ -26,6 +28,8 @@ pub(crate) struct Suspension {
     pub(super) started_at: Clocks,
     /// The main loop has verified that the processes stopped.
     pub(crate) confirmed: bool,
+    /// How often the time for that was granted again.
+    pub(super) extensions: u32,
 }
 
 /// The switch's state, shared with the main loop.
@@ -87,7 +91,7 @@ impl State {
     pub(super) fn next_action_at(&self) -> Option<Clocks> {
         let arm = self.armed.filter(|arm| arm.expiry != Expiry::Ignore)?;
         Some(match (self.suspension, arm.expiry) {
-            (Some(Suspension { started_at, confirmed: true }), Expiry::Suspend { limit_ms }) => {
+            (Some(Suspension { started_at, confirmed: true, .. }), Expiry::Suspend { limit_ms }) => {
                 started_at.later_by(Duration::from_millis(limit_ms))
             }
             // After a pause of the whole host, SIGSTOP is sent late. Give it one kill budget to take effect before killing.
@@ -97,6 +101,19 @@ impl State {
             (Some(_), _) => arm.deadline.earlier_by(arm.kill_budget),
             (None, _) => arm.deadline.earlier_by(arm.lead_time()),
         })
+    }
+
+    /// Gives the main loop another kill budget to confirm a suspension, if the switch itself was not running when the last one
+    /// ended. The whole host is then starved or paused, and the server with it. It never makes a punctual kill late.
+    pub(super) fn extend_after_pause(&mut self, now: Clocks) -> bool {
+        let (Some(arm), Some(due)) = (self.armed, self.next_action_at()) else { return false };
+        let is_late = arm.deadline.time_left(now).is_zero() && due.later_by(arm.kill_budget / 4).time_left(now).is_zero();
+        let Some(suspension) = self.suspension.as_mut().filter(|suspension| !suspension.confirmed) else { return false };
+        let is_extended = is_late && suspension.extensions < EXTENSIONS_MAX;
+        if is_extended {
+            (suspension.started_at, suspension.extensions) = (now, suspension.extensions + 1);
+        }
+        is_extended
     }
 
     pub(super) fn time_left(&self, now: Clocks) -> Option<Duration> {
@@ -164,14 +181,14 @@ mod tests {
         let mut state = State::default();
         state.arm(ArmRequest { expiry: Expiry::Suspend { limit_ms: 9000 }, ..arm(5, 1000) }, NOW).unwrap();
         assert_eq!(state.time_left(NOW), Some(Duration::from_millis(800)), "a kill must still fit after a failed suspension");
-        State { suspension: Some(Suspension { started_at: NOW, confirmed: false }), ..state }
+        State { suspension: Some(Suspension { started_at: NOW, confirmed: false, extensions: 0 }), ..state }
     }
 
     #[test]
     fn only_a_confirmed_suspension_delays_the_kill() {
         let mut state = suspended();
         assert_eq!(state.time_left(NOW), Some(Duration::from_millis(900)));
-        state.suspension = Some(Suspension { started_at: NOW, confirmed: true });
+        state.suspension = Some(Suspension { started_at: NOW, confirmed: true, extensions: 0 });
         assert_eq!(state.time_left(NOW), Some(Duration::from_secs(9)));
     }
 
@@ -192,5 +209,14 @@ mod tests {
         assert_eq!(state.time_left(NOW), None);
         state.arm(arm(5, 1000), NOW).unwrap();
         assert_eq!(state.armed, Some(arm(5, 2000)));
+    }
+
+    #[test]
+    fn only_a_switch_that_has_itself_missed_the_deadline_waits_longer_for_the_confirmation() {
+        let (mut state, at) = (suspended(), |ms| NOW.later_by(Duration::from_millis(ms)));
+        assert!(!state.extend_after_pause(at(990)));
+        assert!(state.extend_after_pause(at(1300)));
+        assert_eq!(state.time_left(at(1300)), Some(Duration::from_millis(100)));
+        assert!(!state.extend_after_pause(at(1401)), "the main loop has had its time");
     }
 }

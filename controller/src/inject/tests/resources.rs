@@ -46,7 +46,7 @@ fn non_guaranteed_pods_get_the_configured_agent_resources() {
 fn pod_level_resources_grow_by_the_injected_containers() {
     let mut pod = pod_with_resources(&json!({ "cpu": "2", "memory": "4Gi" }), &Value::Null);
     pod["spec"]["resources"] = json!({ "requests": { "cpu": "2", "memory": "4Gi" }, "limits": { "cpu": "3" } });
-    let grown = json!({ "requests": { "cpu": "2050m", "memory": "4160Mi" }, "limits": { "cpu": "4" } });
+    let grown = json!({ "requests": { "cpu": "2200m", "memory": "4160Mi" }, "limits": { "cpu": "4" } });
     assert_eq!(injected(&pod)["spec"]["resources"], grown);
 
     let size = json!({ "cpu": "2", "memory": "4Gi" });
