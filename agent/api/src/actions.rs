@@ -34,6 +34,10 @@ pub(crate) fn parse_action(path: &str, body: Value, backend: &dyn Backend, query
         }
         "/hand-over" => {
             let HandOver { to, dry_run: body_dry_run } = parse_body(body)?;
+            let current = backend.cluster().epoch.0.to_string();
+            if let Some(epoch) = query.get("epoch").filter(|epoch| **epoch != current) {
+                return Err(ActError::Conflict(format!("the request is for epoch {epoch}, and this site is in epoch {current}")));
+            }
             Action::HandOver { to, dry_run: dry_run || body_dry_run }
         }
         "/take-back" => Action::TakeBack { epoch: parse_body::<TakeBack>(body)?.epoch },

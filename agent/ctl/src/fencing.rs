@@ -27,6 +27,9 @@ pub(crate) enum FencingCommand {
     Confirm {
         /// Confirm it for this member (name or ID).
         member: String,
+        /// Let the replica of an `async` cluster continue, although it may lack acknowledged writes.
+        #[arg(long)]
+        allow_data_loss: bool,
         /// Skip the confirmation prompt.
         #[arg(long, short)]
         yes: bool,
@@ -36,13 +39,20 @@ pub(crate) enum FencingCommand {
 pub(crate) async fn run(client: &Client, command: Option<FencingCommand>, output: Output) -> Result<(), Failure> {
     let view = client.to_database_member().await?.cluster().await?;
     let mut databases = view.members.iter().filter(|member| !member.database_address.is_empty() && !member.id.is_source());
-    let Some(FencingCommand::Confirm { member, yes }) = command else { return show(client, databases.collect(), output).await };
+    let Some(FencingCommand::Confirm { member, allow_data_loss, yes }) = command else {
+        return show(client, databases.collect(), output).await;
+    };
     let off = crate::member::find(&view, &member)?;
     let survivor =
         databases.find(|other| other.id != off.id).ok_or_else(|| Failure::Refused("there is no second member".to_owned()))?;
     change::confirm(yes, &format!("Is the host of {} powered off? If it is running, both members may accept writes.", off.name))?;
     let client = client.for_members(&[&survivor.api_address]).with_min_timeout(CONFIRM_TIMEOUT);
-    let reply = client.send_change(Method::POST, "/fencing", &json!({ "confirm_off": off.name })).await?;
+    let mut request = json!({ "confirm_off": off.name });
+    // An older agent refuses the field.
+    if allow_data_loss {
+        request["allow_data_loss"] = json!(true);
+    }
+    let reply = client.send_change(Method::POST, "/fencing", &request).await?;
     crate::print(output, &reply, || format!("{} continues without {}: see `regentctl list`", survivor.name, off.name))
 }
 

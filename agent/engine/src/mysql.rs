@@ -39,6 +39,7 @@ mod replica;
 mod settings;
 mod snapshot_barrier;
 mod state;
+mod stuck_commits;
 mod sync_set;
 mod temporary;
 mod user_accounts;
@@ -318,6 +319,10 @@ impl Health for Mysql {
         crate::mysql_family::counters::read_counters(&self.admin_port, "performance_schema.processlist", sizes, &call).await
     }
 
+    async fn resource_holders(&self, resource: crate::Resource, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        crate::mysql_family::holders::query(EngineKind::Mysql, &self.status, resource, deadline).await
+    }
+
     fn profiler(&self) -> Box<dyn Profiler> {
         Box::new(MysqlProfiler::new(EngineKind::Mysql, self.admin_port.clone()))
     }
@@ -528,6 +533,14 @@ impl Tls for Mysql {
 impl BinlogReplication for Mysql {
     fn errant_transactions(&self) -> Option<&dyn ErrantTransactions> {
         Some(self)
+    }
+
+    async fn repeat_acknowledgement(&self, _received: &Position, deadline: Duration) -> Result<(), EngineError> {
+        self.write_second_marker(&Call::new("ask for an acknowledgement", deadline)).await
+    }
+
+    async fn abandon_commits_that_block_clone(&self, deadline: Duration) -> Result<usize, EngineError> {
+        self.abandon_commits(&Call::new("end the commits that block a clone", deadline)).await
     }
 
     async fn failed_transaction(&self, deadline: Duration) -> Result<Option<FailedTransaction>, EngineError> {

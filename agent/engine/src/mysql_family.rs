@@ -13,6 +13,7 @@ pub(crate) mod dump;
 pub(crate) mod events;
 pub(crate) mod exact_json;
 pub(crate) mod external_files;
+pub(crate) mod holders;
 pub(crate) mod lock_diagnosis;
 pub(crate) mod log_retention;
 pub(crate) mod parameters;

@@ -41,6 +41,7 @@ mod drain;
 mod examine;
 mod external;
 mod hba;
+mod holders;
 mod initdb;
 mod log_retention;
 mod logical;
@@ -60,6 +61,7 @@ mod reload;
 mod review;
 mod rewind;
 mod run_state;
+mod server_log;
 pub(crate) mod session;
 mod settings;
 mod stalled_standby;
@@ -75,6 +77,7 @@ mod user_code;
 mod wal;
 mod warming;
 
+pub(crate) use settings::RESERVED_CONNECTIONS;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -302,6 +305,10 @@ impl Health for Postgres {
 
     async fn server_counters(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
         self.query_counters(sizes, Call::new("count", deadline)).await
+    }
+
+    async fn resource_holders(&self, resource: crate::Resource, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        self.query_holders(resource, Call::new("find the holders of a resource", deadline)).await
     }
 
     fn profiler(&self) -> Box<dyn Profiler> {

@@ -73,6 +73,8 @@ pub(crate) struct Runtime {
     next_token: u64,
     pending_orders: BTreeMap<u64, OrderCaller>,
     pending_renewals: BTreeMap<u64, RenewCaller>,
+    /// The newest order to each other member.
+    sent_orders: BTreeMap<MemberId, execute::SentOrder>,
     /// Renewals that arrived before this leader's coordinator started.
     early_renewals: Vec<(Box<Renew>, RenewCaller)>,
     /// The Raft leader and term last passed to the member state machine.
@@ -203,6 +205,8 @@ impl Runtime {
     pub(crate) fn coordinator_step(&mut self, input: coordinator::Input) {
         let Some((term, coordinator)) = &mut self.coordinator else { return };
         let term = *term;
+        let consensus = self.shared.consensus();
+        coordinator.observe_network(consensus.connected_members(), consensus.is_slow());
         let before = coordinator.pending_epoch();
         let outputs = coordinator.step(clock::now(), input);
         let span = self.span.for_epoch(coordinator.pending_epoch().or(before));

@@ -2,14 +2,12 @@
 
 pub(crate) mod api;
 
-use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
 use regent_consensus::CallError;
 use regent_core::MemberId;
-use regent_core::power_fencing::{Arming, FencingStatus, Heartbeat, Input, Power, VoteGoal};
+use regent_core::power_fencing::{FencingStatus, Heartbeat, Input, Power, VoteGoal};
 use regent_node::fencing::{FenceDevice, FenceRun};
 use serde::Deserialize as _;
 use serde_json::json;
@@ -20,8 +18,6 @@ use crate::event_loop::{Event, FencingEvent};
 use crate::operations::peer::Request;
 use crate::shared::Shared;
 
-const ARMING_FILE: &str = "fencing.json";
-
 /// What the event loop tells other tasks about power fencing.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Published {
@@ -29,18 +25,6 @@ pub(crate) struct Published {
     pub(crate) vote_goal: Option<VoteGoal>,
     pub(crate) may_take_over: bool,
     pub(crate) status: FencingStatus,
-}
-
-/// Without the file, the agent merely waits for its peer before it may fence.
-pub(crate) fn load_arming(directory: &Path) -> Option<Arming> {
-    serde_json::from_slice(&regent_sys::fs::read(directory.join(ARMING_FILE)).ok()?).ok()
-}
-
-pub(crate) fn save_arming(directory: &Path, arming: Arming) {
-    let text = serde_json::to_vec(&arming).map_err(io::Error::from);
-    if let Err(error) = text.and_then(|text| regent_sys::file::write_private(&directory.join(ARMING_FILE), text)) {
-        tracing::warn!(%error, "Cannot write {ARMING_FILE}: after a restart, this agent cannot fence until its peer has answered");
-    }
 }
 
 async fn report(shared: &Shared, input: Input) {
@@ -55,7 +39,7 @@ async fn ask<T>(shared: &Shared, event: impl FnOnce(oneshot::Sender<T>) -> Fenci
 }
 
 pub(crate) async fn send_heartbeat(shared: Arc<Shared>, peer: MemberId, heartbeat: Heartbeat) {
-    let (request, timeout) = (json!(Request::FencingHeartbeat(heartbeat)), shared.state().settings.rpc_timeout());
+    let (request, timeout) = (json!(Request::FencingHeartbeat(heartbeat.clone())), shared.state().settings.patience());
     // An older agent does not know the request. Its refusal still shows that it is running.
     let reply = match shared.consensus().call_quick_operation(peer, &request, timeout).await {
         Ok(reply) => Heartbeat::deserialize(&reply["Ok"]).unwrap_or_default(),
@@ -63,7 +47,7 @@ pub(crate) async fn send_heartbeat(shared: Arc<Shared>, peer: MemberId, heartbea
         Err(_) => return,
     };
     if shared.fencing.borrow().peer == Some(peer) {
-        report(&shared, Input::Reply(reply)).await;
+        report(&shared, Input::Reply(reply.answering(&heartbeat))).await;
     }
 }
 

@@ -56,6 +56,9 @@ pub(crate) struct Shared {
     /// Increases whenever an operation begins or ends, which invalidates status queries in flight.
     pub(crate) operation_counter: AtomicU64,
     pub(crate) wake_probes: Notify,
+    pub(crate) exhaustion: crate::server::exhaustion::Exhaustion,
+    /// Changes of synchronous replication that have timed out since the last confirmation.
+    pub(crate) late_confirmations: AtomicU32,
     pub(crate) saturation: crate::server::cpu_saturation::ServerSaturation,
     /// See [`regent_core::member::Member::poll_interval`].
     pub(crate) poll_interval: watch::Sender<std::time::Duration>,
@@ -134,6 +137,11 @@ impl Shared {
 
     pub(crate) fn state(&self) -> Arc<ClusterState> {
         Arc::clone(&self.consensus().state().borrow().state)
+    }
+
+    /// The time allowed for a step that takes at most `usual` while this member and its peers are fast.
+    pub(crate) fn deadline(&self, usual: Duration) -> Duration {
+        self.state().settings.deadline(usual, self.saturation.is_server_slow() || self.consensus().is_slow())
     }
 
     pub(crate) fn switchover_policy(&self) -> Policy {

@@ -41,8 +41,8 @@ use crate::shared::Shared;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for a confirmation by the quorum.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for telling another member about the source.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the other site is polled for its primary, and for the server to replicate from.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(700);
 /// How often to check, after the cutover, that the former source is still fenced.

@@ -157,6 +157,13 @@ impl Health for Mariadb {
         crate::mysql_family::counters::read_counters(&self.binlog_target, "information_schema.PROCESSLIST", sizes, &call).await
     }
 
+    async fn resource_holders(&self, resource: crate::Resource, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        if resource == crate::Resource::TemporarySpace {
+            return super::temporary_space::holders(&self.client_target, deadline).await;
+        }
+        crate::mysql_family::holders::query(EngineKind::Mariadb, &self.monitor, resource, deadline).await
+    }
+
     fn profiler(&self) -> Box<dyn Profiler> {
         // Use the client port, because the few connections of the admin port are kept for failovers.
         Box::new(MysqlProfiler::new(EngineKind::Mariadb, self.client_target.clone()))
@@ -396,6 +403,16 @@ impl Tls for Mariadb {
 impl BinlogReplication for Mariadb {
     fn errant_transactions(&self) -> Option<&dyn ErrantTransactions> {
         Some(self)
+    }
+
+    async fn repeat_acknowledgement(&self, received: &Position, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("release the commits that a replica has", deadline);
+        super::stuck_commits::release_received(&mut *self.monitor.lock(&call).await?, &call, received).await
+    }
+
+    async fn abandon_commits_that_block_clone(&self, deadline: Duration) -> Result<usize, EngineError> {
+        let call = Call::new("end the commits that block a clone", deadline);
+        super::stuck_commits::abandon(&mut *self.monitor.lock(&call).await?, &call).await
     }
 
     async fn failed_transaction(&self, deadline: Duration) -> Result<Option<FailedTransaction>, EngineError> {

@@ -94,7 +94,7 @@ impl CdcState {
     }
 
     pub(super) fn on_exit(&mut self, log_tail: &str) {
-        if log_tail.lines().any(|line| line.contains("FATAL: ") && SLOT_ERROR.iter().all(|part| line.contains(part))) {
+        if super::server_log::messages(log_tail).any(|line| line.starts_with(SLOT_ERROR[0]) && line.contains(SLOT_ERROR[1])) {
             tracing::warn!("the data directory has CDC slots: starting the server with settings for them");
             self.required = true;
         }

@@ -45,6 +45,9 @@ const SESSION_COST: Duration = Duration::from_millis(5);
 const BEGIN_SCAN_SQL: &str = "BEGIN READ ONLY; SELECT set_config('restrict_nonsystem_relation_kind', 'view, foreign-table', true) \
     WHERE current_setting('restrict_nonsystem_relation_kind', true) IS NOT NULL";
 
+/// Reads the planned chunk. A function that ran in the planner may have changed how values are printed.
+const FETCH_SQL: &str = "RESET ALL; FETCH chunk; ROLLBACK";
+
 /// The account and database that a statement must run in.
 #[derive(Clone, Copy)]
 enum Access<'a> {
@@ -114,6 +117,18 @@ impl Reader {
 
     /// Runs statements, and caches the connection for the next chunk.
     async fn rows(&self, call: Call, access: Access<'_>, sql: &str) -> Result<Vec<Row>, EngineError> {
+        self.rows_after(call, access, None, sql).await
+    }
+
+    /// Like [`Self::rows`], after the statements of `planning`. Their errors keep no SQLSTATE, because the planner calls the
+    /// functions in a table's index and statistics expressions, and those may raise any.
+    async fn rows_after(
+        &self,
+        call: Call,
+        access: Access<'_>,
+        planning: Option<&str>,
+        sql: &str,
+    ) -> Result<Vec<Row>, EngineError> {
         let mut cached = self.cached.lock().await;
         let is_usable = |open: &Connection| match access {
             Access::Any => true,
@@ -126,7 +141,14 @@ impl Reader {
         };
         let mut session = connection.session.lock(call).await?;
         let started = Instant::now();
-        let result = session.rows(sql).await;
+        let planned = match planning {
+            Some(planning) => session.run(planning).await.map_err(planning_error),
+            None => Ok(()),
+        };
+        let result = match planned {
+            Ok(()) => session.rows(sql).await,
+            Err(error) => Err(error),
+        };
         drop(session);
         connection.used_at = Instant::now();
         self.server_time_us.fetch_add(micros(started.elapsed()), Ordering::Relaxed);
@@ -198,15 +220,21 @@ impl Reader {
         };
         let upper_bound = bound.map(|bound| format!(" AND t.ctid <= {}", tid_literal(bound))).unwrap_or_default();
         let limit = max_rows.map(|max_rows| format!(" LIMIT {max_rows}")).unwrap_or_default();
-        let sql = format!(
-            "{BEGIN_SCAN_SQL}; SELECT count(*)::text AS found, bit_xor(h)::text AS digest, max(at)::text AS last FROM \
-             (SELECT t.ctid AS at, {} AS h FROM {} WHERE t.ctid > {}{upper_bound}{limit}) p; ROLLBACK",
+        let planning = format!(
+            "{BEGIN_SCAN_SQL}; DECLARE chunk CURSOR FOR SELECT count(*)::text AS found, bit_xor(h)::text AS digest, \
+             max(at)::text AS last FROM (SELECT t.ctid AS at, {} AS h FROM {} WHERE t.ctid > {}{upper_bound}{limit}) p",
             layout.row_hash_sql,
             layout.from_clause,
             tid_literal(after)
         );
         let started = Instant::now();
-        let rows = self.rows(call, Access::Rows(&chunk.table.database), &sql).await?;
+        let rows = match self.rows_after(call, Access::Rows(&chunk.table.database), Some(&planning), FETCH_SQL).await {
+            // The table or a column may have been dropped since the layout was read.
+            Err(_) if self.layout(call, &chunk.table).await?.is_none_or(|now| now.row_hash_sql != layout.row_hash_sql) => {
+                return Ok(ChunkRead::new(ChunkDigest::Gone));
+            }
+            rows => rows?,
+        };
         let read_us = micros(started.elapsed());
         let row = rows.last().ok_or_else(|| call.error(Fault::Server, "the server returned no row"))?;
         let count: u64 = row.parse("found").unwrap_or_default();
@@ -282,6 +310,16 @@ impl Reader {
             "SELECT concat(pid, ' ', backend_xid, ' ', xact_start) AS who FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
         Ok(self.rows(call, Access::Catalog("postgres"), sql).await?.iter().map(|row| row.text("who").to_owned()).collect())
     }
+}
+
+/// A timeout or a conflict leads to another attempt. Anything else only marks the table as not comparable.
+fn planning_error(error: EngineError) -> EngineError {
+    let fault = match (error.fault, error.sqlstate()) {
+        (_, Some("40001")) => Fault::Timeout,
+        (fault @ (Fault::Timeout | Fault::Unreachable | Fault::Refused), _) => fault,
+        _ => Fault::Server,
+    };
+    EngineError::new(error.doing, fault, format!("{} while the scan was planned", error.detail))
 }
 
 fn with_scan_settings(target: Target) -> Target {

@@ -14,7 +14,9 @@ use super::session::{Call, SessionGuard, Target};
 use super::{Postgres, wal};
 use crate::error::EngineError;
 
-const TIMEOUT: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(2);
+/// A login and several queries, which may cross a slow link.
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Diagnosis {
@@ -43,7 +45,7 @@ impl Postgres {
     pub(super) fn diagnose_if_due(&self, reported: &WalPosition, delay: Duration) {
         let mut state = self.state();
         let is_down = state.last_streamed.is_some_and(|since| since.elapsed() >= delay);
-        let is_due = state.diagnosed_at.is_none_or(|last| last.elapsed() >= delay.max(TIMEOUT));
+        let is_due = state.diagnosed_at.is_none_or(|last| last.elapsed() >= delay.max(INTERVAL));
         let Some((host, port)) = state.upstream.clone().filter(|_| is_down && is_due) else { return };
         state.diagnosed_at = Some(Instant::now());
         drop(state);
@@ -54,12 +56,12 @@ impl Postgres {
         let (local, shared, upstream, reported) =
             (self.status.target().clone(), self.state.clone(), Some((host, port)), reported.clone());
         tokio::spawn(async move {
-            let call = Call::new("ask the primary why it does not stream", TIMEOUT);
+            let call = Call::new("ask the primary why it does not stream", QUERY_TIMEOUT);
             let diagnosis = diagnose(&local, (&primary, cascading), &reported, call)
                 .await
                 .unwrap_or_else(|error| Diagnosis::Unknown(format!("{error}: check both servers' logs")));
             let mut state = shared.lock().expect("nothing panics while it holds the memory");
-            if state.upstream == upstream {
+            if state.upstream == upstream && state.streaming_since.is_none_or(|since| since.elapsed() < INTERVAL) {
                 tracing::info!(?diagnosis, "the receiver is not streaming");
                 state.diagnosis = Some(diagnosis);
             }

@@ -48,6 +48,11 @@ const PAUSE_AND_RESUME: &str = "SELECT pg_wal_replay_pause(); \
      SELECT pg_wal_replay_resume(); \
      SELECT wait_event AS startup_wait FROM pg_stat_activity WHERE backend_type = 'startup'";
 
+/// A login takes about seven round trips and a password hash, so a slow member needs seconds. It does not delay the discovery of
+/// a lost host, which [`TCP_TIMEOUT_MS`] limits.
+const LOGIN_TIMEOUT_S: u32 = 20;
+const TCP_TIMEOUT_MS: u32 = 5000;
+
 /// Appended to the `application_name` of a replica that must not acknowledge commits.
 pub(super) const ASYNC_SUFFIX: &str = "_async";
 
@@ -196,6 +201,11 @@ impl Postgres {
                     let is_blocked = rows.iter().any(|row| wal::is_replay_blocked(row.text("startup_wait")));
                     blockers.terminate_if_overdue(session, is_blocked).await?;
                 }
+                // The server ends a terminated session's batch, too.
+                Err(error) if error.fault == Fault::Unreachable => {
+                    self.control.target().connect(call).await?.run("SELECT pg_wal_replay_resume()").await?;
+                    return Err(error);
+                }
                 Err(error) if error.sqlstate().is_none() => return Err(error),
                 Err(error) => {
                     // The server has skipped the rest of the batch. A lagging standby does that at a recovery conflict.
@@ -209,7 +219,7 @@ impl Postgres {
         }
     }
 
-    fn application_name(&self, acknowledges: bool) -> String {
+    pub(super) fn application_name(&self, acknowledges: bool) -> String {
         format!("{}{}", replication_account(self.config.member), if acknowledges { "" } else { ASYNC_SUFFIX })
     }
 
@@ -222,8 +232,8 @@ impl Postgres {
         let quote = |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"));
         format!(
             "host={} port={port} user={account} application_name={name} passfile={} dbname={} {} \
-             gssencmode=disable connect_timeout=2 keepalives=1 keepalives_idle=2 keepalives_interval=1 keepalives_count=3 \
-             tcp_user_timeout=5000 options='-c wal_sender_timeout=5s -c tcp_user_timeout=10s'",
+             gssencmode=disable connect_timeout={LOGIN_TIMEOUT_S} keepalives=1 keepalives_idle=2 keepalives_interval=1 keepalives_count=3 \
+             tcp_user_timeout={TCP_TIMEOUT_MS} options='-c wal_sender_timeout=5s -c tcp_user_timeout=10s'",
             quote(host),
             quote(&settings::pass_file(&self.config).display().to_string()),
             // The slot sync worker connects to this database.

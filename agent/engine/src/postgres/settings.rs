@@ -37,7 +37,7 @@ use crate::config::{Config, Secret, other_engine_files, replication_account};
 pub(super) const SEGMENT_MB: u32 = 4;
 
 /// The connection slots reserved for the agent: three persistent connections, a probe, a background checkpoint, and spares.
-pub(super) const RESERVED_CONNECTIONS: u32 = 8;
+pub(crate) const RESERVED_CONNECTIONS: u32 = 8;
 
 /// The server's `config_file`.
 const MAIN_FILE: &str = "regent.conf";
@@ -150,8 +150,9 @@ pub(super) fn skip_user_config(start: &mut Start) {
 
 /// Whether the server exited because of an error in the user's `postgresql.conf` or its includes.
 pub(super) fn is_config_error(log_tail: &str) -> bool {
-    let mut lines = log_tail.lines().filter(|line| !line.contains(PARAMETERS_FILE) && !line.contains(AUTO_FILE));
-    lines.any(|line| line.contains("FATAL:  configuration file ") && line.ends_with(" contains errors"))
+    let mut lines =
+        super::server_log::messages(log_tail).filter(|line| !line.contains(PARAMETERS_FILE) && !line.contains(AUTO_FILE));
+    lines.any(|line| line.starts_with("configuration file ") && line.ends_with(" contains errors"))
 }
 
 /// The path of the file that sets the upstream.
@@ -184,10 +185,10 @@ pub(super) const STANDBY_MINIMUM_PARAMETERS: [&str; 5] =
 pub(super) fn parse_required_minimums(log_tail: &str) -> Vec<(String, u64)> {
     let parse_line = |line: &str| {
         let (setting, minimum) = line.split_once(" is a lower setting than on the primary server, where its value was ")?;
-        let name = setting.split(" = ").next()?.rsplit(' ').next().filter(|name| STANDBY_MINIMUM_PARAMETERS.contains(name))?;
+        let name = setting.split(" = ").next().filter(|name| STANDBY_MINIMUM_PARAMETERS.contains(name))?;
         Some((name.to_owned(), minimum.trim_end().trim_end_matches('.').parse().ok()?))
     };
-    log_tail.lines().filter_map(parse_line).collect()
+    super::server_log::messages(log_tail).filter_map(parse_line).collect()
 }
 
 /// Applies the minimum values that [`parse_required_minimums`] found.

@@ -17,10 +17,10 @@ use std::time::Duration;
 use regent_supervisor::protocol::{Rpc, RpcReply, StopMode};
 use tokio::time::Instant;
 
-use super::diagnosis::Diagnosis;
+use super::diagnosis::{Diagnosis, QUERY_TIMEOUT};
 use super::directory::{call_supervisor, stop_cleanly};
-use super::session::{Call, Target};
-use super::{Postgres, RunState, settings};
+use super::session::{Call, Target, literal};
+use super::{Postgres, server_log, settings};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 
@@ -60,11 +60,16 @@ const MISSING_HISTORY_MESSAGE: [&str; 2] = ["could not receive timeline history 
 const DIVERGENCE_MESSAGES: [&str; 3] =
     ["before current recovery point", "is not a child of database system timeline", "is not in this server's history"];
 
+/// How the startup process and the receiver begin those messages.
+const RECOVERY_MESSAGE_STARTS: [&str; 4] = ["new timeline ", "requested ", "could not start WAL streaming", "could not receive "];
+
 /// Tracks a standby that accepts no connections yet.
 #[derive(Debug, Default)]
 pub(super) struct StallState {
     /// The number of polls that found it waiting for WAL.
     wait_polls: u32,
+    /// The number of polls in a row that found its upstream not streaming to it.
+    refused_polls: u32,
     /// The `primary_conninfo` that was written (empty once cleared again), and whether the reload was requested.
     written_conninfo: Option<(String, bool)>,
 }
@@ -76,25 +81,18 @@ impl Postgres {
         };
         let is_waiting = waits_for_wal(&log_tail);
         let conninfo = source.map(|(name, port)| self.conninfo(name, port, false)).unwrap_or_default();
+        if self.state().stall.written_conninfo.as_ref().is_some_and(|(current, is_loaded)| *is_loaded && *current == conninfo) {
+            let Some(source) = source else { return Ok(is_waiting) };
+            return self.check_refusal(source, &log_tail).await.map(|()| false);
+        }
         {
-            let mut state = self.state();
-            let RunState { stall, diagnosis, .. } = &mut *state;
-            match &stall.written_conninfo {
-                Some((current, true)) if *current == conninfo => {
-                    let Some(line) = divergence_line(&log_tail).filter(|_| source.is_some()) else {
-                        return Ok(source.is_none() && is_waiting);
-                    };
-                    *diagnosis = is_wal_removed(line).then(|| Diagnosis::WalRemoved(line.to_owned()));
-                    return Err(EngineError::new("receive", Fault::Diverged, line));
+            let stall = &mut self.state().stall;
+            // Stream only once all local WAL is replayed. Unreplayed WAL could not be compared with the primary's history.
+            if stall.written_conninfo.is_none() {
+                stall.wait_polls += u32::from(is_waiting);
+                if stall.wait_polls < MIN_WAIT_POLLS || source.is_none() {
+                    return Ok(stall.wait_polls >= MIN_WAIT_POLLS);
                 }
-                // Stream only once all local WAL is replayed. Unreplayed WAL could not be compared with the primary's history.
-                None => {
-                    stall.wait_polls += u32::from(is_waiting);
-                    if stall.wait_polls < MIN_WAIT_POLLS || source.is_none() {
-                        return Ok(stall.wait_polls >= MIN_WAIT_POLLS);
-                    }
-                }
-                Some(_) => {}
             }
             stall.written_conninfo = Some((conninfo.clone(), false));
         }
@@ -109,6 +107,23 @@ impl Postgres {
         }
         self.state().stall.written_conninfo = Some((conninfo, true));
         Ok(false)
+    }
+
+    /// Fails with [`Fault::Diverged`] if the upstream, asked repeatedly, does not stream to this standby. The log only tells why.
+    async fn check_refusal(&self, (host, port): (&str, u16), log_tail: &str) -> Result<(), EngineError> {
+        let Some(line) = divergence_line(log_tail) else { return Ok(()) };
+        let upstream = Target::to_member(&self.config, self.config.wire.source(), host, port);
+        let name = literal(&self.application_name(false));
+        let sql =
+            format!("SELECT 1 FROM pg_stat_replication WHERE application_name = {name} AND state IN ('catchup', 'streaming')");
+        let streams = upstream.connect(Call::new("ask the primary whether it streams", QUERY_TIMEOUT)).await?.rows(&sql).await?;
+        let mut state = self.state();
+        state.stall.refused_polls = if streams.is_empty() { state.stall.refused_polls + 1 } else { 0 };
+        if state.stall.refused_polls < MIN_WAIT_POLLS {
+            return Ok(());
+        }
+        state.diagnosis = is_wal_removed(line).then(|| Diagnosis::WalRemoved(line.to_owned()));
+        Err(EngineError::new("receive", Fault::Diverged, line))
     }
 
     /// Stops any streaming that was started to unblock the standby, and waits until all its WAL is replayed.
@@ -155,7 +170,7 @@ pub(super) async fn wait_until_ready(host: &dyn Host, target: &Target, source: O
             return Err(error);
         };
         if let Some(source) = source {
-            if log_tail.contains(CONSISTENT_MESSAGE) {
+            if server_log::messages(&log_tail).any(|message| message.starts_with(CONSISTENT_MESSAGE)) {
                 return Ok(());
             }
             if let Some(line) = divergence_line(&log_tail) {
@@ -176,14 +191,14 @@ pub(super) async fn wait_until_ready(host: &dyn Host, target: &Target, source: O
 
 /// Whether the log shows that the server has replayed all its WAL.
 fn waits_for_wal(log_tail: &str) -> bool {
-    log_tail.lines().any(|line| line.contains(WAITING_FOR_WAL))
+    server_log::messages(log_tail).any(|message| message.starts_with(WAITING_FOR_WAL))
 }
 
 fn divergence_line(log_tail: &str) -> Option<&str> {
-    log_tail
-        .lines()
+    server_log::messages(log_tail)
         .rev()
         .take(TAIL_LINES)
+        .filter(|message| RECOVERY_MESSAGE_STARTS.iter().any(|start| message.starts_with(start)))
         .find(|line| is_wal_removed(line) || DIVERGENCE_MESSAGES.iter().any(|part| line.contains(part)))
 }
 

@@ -54,6 +54,11 @@ pub trait Health: Send + Sync {
     #[released_as(counts)]
     async fn server_counters(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError>;
 
+    /// Describes the sessions that hold most of `resource`. For temporary space it is empty unless they hold much of it.
+    async fn resource_holders(&self, _resource: crate::Resource, _deadline: Duration) -> Result<Vec<String>, EngineError> {
+        Ok(Vec::new())
+    }
+
     /// A sampler of the server's activity. It connects on first use.
     fn profiler(&self) -> Box<dyn Profiler>;
 

@@ -144,6 +144,23 @@ pub trait BinlogReplication: Send + Sync {
     #[released_as(keep_places)]
     async fn reserve_replica_connections(&self, replicas: usize, deadline: Duration) -> Result<(), EngineError>;
 
+    /// Lets the waiting commits return that a synchronous replica has `received` without acknowledging them.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`]. Retry.
+    async fn repeat_acknowledgement(&self, _received: &Position, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// Disconnects the clients whose commits block a clone of this primary while no replica can acknowledge them. Returns their
+    /// number. Their transactions are committed, but not acknowledged.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`]. Retry.
+    async fn abandon_commits_that_block_clone(&self, _deadline: Duration) -> Result<usize, EngineError> {
+        Ok(0)
+    }
+
     /// Delays each group commit by `delay`. Zero restores the user's setting.
     ///
     /// # Errors

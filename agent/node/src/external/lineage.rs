@@ -26,7 +26,7 @@ impl LineageFile {
         self.cached.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Writes `lineage` durably. A failed write is only logged. `None` means that the lineage is unknown.
+    /// Writes `lineage` durably. `None` means that the lineage is unknown. After a failed write, [`Self::get`] is unchanged.
     pub async fn save(&self, lineage: Option<Lineage>) {
         if self.get() == lineage {
             return;
@@ -34,11 +34,10 @@ impl LineageFile {
         let (path, text) = (self.path.clone(), serde_json::to_vec(&lineage).unwrap_or_default());
         // Write on a blocking thread, so that a hung disk stalls only this task.
         match tokio::task::spawn_blocking(move || write_private(&path, &text)).await {
-            Ok(Ok(())) => {}
+            Ok(Ok(())) => *self.cached.write().unwrap_or_else(PoisonError::into_inner) = lineage,
             Ok(Err(error)) => tracing::warn!(%error, path = %self.path.display(), "Cannot write the data lineage"),
             Err(error) => tracing::warn!(%error, "Cannot write the data lineage"),
         }
-        *self.cached.write().unwrap_or_else(PoisonError::into_inner) = lineage;
     }
 }
 

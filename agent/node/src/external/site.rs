@@ -47,6 +47,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Replaces `CHANGE_TIMEOUT` when a PostgreSQL site is demoted, because its primary must shut down.
 const PG_STOP_TIMEOUT: Duration = Duration::from_secs(12);
+/// A site that answers and is still stopping its writes gets this many times as long.
+const SLOW_SITE_FACTOR: u32 = 3;
 const TOKEN_TIMEOUT: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
 /// After this long without a reply from the other site's Raft leader, this agent may have missed a primary change there.
@@ -288,18 +290,28 @@ impl Site {
         let before = self.poll().await?;
         ensure!(permit.is_still_valid().await, "this agent is no longer the coordinator");
         let max_wait = if before.engine == Some(EngineKind::Postgres) { PG_STOP_TIMEOUT } else { CHANGE_TIMEOUT };
-        let deadline = Instant::now() + max_wait;
-        let reply = self.send_change("/hand-over", &json!(HandOver { to: successor.to_owned(), dry_run: false })).await?;
+        let started = Instant::now();
+        // The epoch voids a copy of this request that arrives after a rollback.
+        let path = format!("/hand-over?epoch={}", before.epoch.0);
+        let reply = self.send_change(&path, &json!(HandOver { to: successor.to_owned(), dry_run: false })).await?;
         // Match on the epoch, because a lagging member may still report an earlier demotion.
         let last_epoch: Epoch = serde_json::from_value(reply["epoch"].clone()).context("the other site's last epoch")?;
         loop {
-            let view = self.poll().await?;
+            let view = match self.poll().await {
+                Ok(view) => view,
+                Err(error) if started.elapsed() >= max_wait => return Err(error),
+                Err(_) => {
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+            };
+            let max_wait = if view.switchover.is_some() { max_wait * SLOW_SITE_FACTOR } else { max_wait };
             match standby::final_position(&view, successor, last_epoch) {
                 Some(to) => return Ok(to.clone()),
                 _ if view.epoch == last_epoch && view.has_later_history(&before) && view.switchover.is_none() => {
                     bail!("the other site remains active: {}", view.history.last().map_or("", |entry| &entry.why))
                 }
-                _ => ensure!(Instant::now() < deadline, "the other site has not stopped in time: {}", view.status),
+                _ => ensure!(started.elapsed() < max_wait, "the other site has not stopped in time: {}", view.status),
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -24,6 +24,22 @@ const MISSING_DATA_MESSAGES: [&[&str]; 5] = [
 /// MySQL's messages for data written by a newer version. MariaDB starts on such data.
 const DOWNGRADE_MESSAGES: [&str; 2] = ["Invalid MySQL server downgrade", "Cannot boot server version"];
 
+/// Only PostgreSQL puts two spaces after a severity.
+const POSTGRES_MARKERS: [&str; 2] = ["LOG:  ", "FATAL:  "];
+
+/// PostgreSQL's output may have lost its start once it is this long, because the supervisor keeps 2 KiB.
+const WHOLE_OUTPUT_MAX: usize = 1500;
+
+/// The part of a starting PostgreSQL server's output that no client can have written. It takes connections while it recovers, but
+/// checks its files before it listens. MySQL and MariaDB take none until they have started.
+fn before_clients(tail: &str) -> &str {
+    if tail.len() >= WHOLE_OUTPUT_MAX {
+        return "";
+    }
+    let first_client_line = ["listening on ", "invalid value for parameter \"replication\"", "the database system is"];
+    first_client_line.iter().filter_map(|marker| tail.find(marker)).min().map_or(tail, |end| &tail[..end])
+}
+
 /// The cause to show to operators. If the server failed while `starting`, this is its first error. Otherwise it is the last line,
 /// because earlier errors may be unrelated to the exit.
 pub fn explain(tail: &str, starting: bool, ports: &str) -> String {
@@ -46,8 +62,10 @@ pub fn explain(tail: &str, starting: bool, ports: &str) -> String {
 }
 
 /// Detects from the server's output that it can never start on these data, so that the member needs a reclone. Returns the
-/// reason, and whether a newer server version could start on the data.
+/// reason, and whether a newer server version could start on the data. Only for a server that has exited by itself during its
+/// start: the output of one that has run holds its clients' text.
 pub fn unusable(tail: &str) -> Option<(String, bool)> {
+    let tail = if POSTGRES_MARKERS.iter().any(|marker| tail.contains(marker)) { before_clients(tail) } else { tail };
     let has_all = |markers: &[&str]| markers.iter().all(|marker| tail.contains(marker));
     // Caused by a user's own backup of a replica (MDEV-36025), or by a lost binlog.
     if has_all(&["prepared transactions!", "--tc-heuristic-recover"]) {
@@ -134,5 +152,15 @@ mod tests {
             assert!(unusable(newer).is_some_and(|(reason, may_wait)| reason.contains("a newer server") && may_wait), "{newer}");
         }
         assert!(PORT_IN_USE.iter().all(|(tail, _)| unusable(tail).is_none()));
+    }
+
+    #[test]
+    fn a_clients_text_does_not_make_data_unusable() {
+        let missing = "could not find the database system global/pg_control";
+        let forged = format!("[9] FATAL:  invalid value for parameter \"replication\": \"{missing}\"\n");
+        let cut_off = format!("{missing}{}\"\n[9] HINT:  Valid values\n[1] LOG:  shut down", " ".repeat(2000));
+        for log in [forged.clone(), format!("[1] LOG:  listening on IPv4\n{forged}"), cut_off] {
+            assert_eq!(unusable(&log), None, "{log}");
+        }
     }
 }

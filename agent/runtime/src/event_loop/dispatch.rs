@@ -59,6 +59,7 @@ impl Runtime {
                 let _sent = reply.send(obstacle);
             }
             Event::RestartServer(requested) => self.member.set_restart_requested(requested),
+            Event::ResourceExhausted => self.member.on_resource_exhausted(clock::now()),
             Event::Fencing(event) => self.on_fencing_event(event),
             Event::Stop => self.begin_shutdown(),
         }

@@ -46,6 +46,8 @@ pub(crate) enum Event {
     CheckSwitchover(Option<MemberId>, oneshot::Sender<Option<String>>),
     /// A rolling restart requests a restart of the server, or withdraws the request.
     RestartServer(bool),
+    /// Probes fail because clients have used up a resource of the server.
+    ResourceExhausted,
     Fencing(super::FencingEvent),
     /// The agent or its supervisor received SIGTERM.
     Stop,

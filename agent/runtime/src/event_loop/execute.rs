@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+pub(crate) use coordinate::SentOrder;
 pub(crate) use dead_man_switch::{DeadManRequest, drive_dead_man_switch};
 use regent_consensus::ProposeError;
 use regent_core::message::{Answer, Notice, PeerReply, PeerRequest};
@@ -201,7 +202,7 @@ impl Runtime {
         let shared = Arc::clone(&self.shared);
         spawn(async move {
             let text = shared.with_names(&proposal.to_string());
-            let applied = log_outcome(&text, shared.consensus().propose(proposal, PROPOSE_TIMEOUT).await);
+            let applied = log_outcome(&text, shared.consensus().propose(proposal, shared.deadline(PROPOSE_TIMEOUT)).await);
             shared.send(Event::Member(Box::new(member::Input::Proposed { id, applied }))).await;
         });
     }

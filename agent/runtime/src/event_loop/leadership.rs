@@ -19,7 +19,8 @@ impl Runtime {
             (true, _) => {
                 tracing::info!(term = leadership.term, "Coordinator started on this agent");
                 let state = Arc::clone(&self.state.borrow().state);
-                let coordinator = Coordinator::new(self.shared.me, leadership.term, state, clock::now());
+                let mut coordinator = Coordinator::new(self.shared.me, leadership.term, state, clock::now());
+                coordinator.inherit_silence(self.member.primary_silence(clock::now()));
                 self.pending_renewals.clear();
                 self.coordinator = Some((leadership.term, coordinator));
                 // Tick now, because only a tick tells the coordinator the wall-clock time, and a promotion can begin before the

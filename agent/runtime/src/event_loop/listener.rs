@@ -23,6 +23,8 @@ use crate::shared::Shared;
 
 /// The timeout for inspecting the data directory. It includes the time to cancel a supervisor job that blocks the inspection.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
+const SIGKILL: i32 = 9;
+
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 struct Listener {
@@ -107,7 +109,9 @@ impl Listener {
     }
 
     async fn on_exit(&self, exited: &Exited) {
-        let starting = !self.shared.server_up.load(Ordering::Relaxed);
+        // Only the output of a server that gave up during its start may decide anything. Clients write into that of any other.
+        let gave_up = exited.code != Some(0) && exited.signal != Some(SIGKILL);
+        let starting = gave_up && self.shared.operations.is_server_starting();
         if let Some(recovery) = self.engine.as_ref().filter(|_| starting).and_then(|engine| engine.wal_recovery()) {
             recovery.record_start_failure(&exited.tail);
         }
@@ -128,7 +132,7 @@ impl Listener {
         tracing::warn!(reason, "Server ended");
         if exited.code != Some(0) {
             self.shared.crash_reason.send_replace(reason.clone());
-            self.shared.operations.on_start_failed(&reason, &exited.tail);
+            self.shared.operations.on_start_failed(&reason, if starting { &exited.tail } else { "" });
         }
         self.send(Input::Exited { reason }).await;
         if let Some((reason, may_wait)) = exit_diagnosis::unusable(&exited.tail).filter(|_| starting) {

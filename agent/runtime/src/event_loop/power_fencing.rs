@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prometheus::{IntGauge, Registry};
-use regent_core::power_fencing::{Arming, Fencer, FencingState, FencingStatus, Heartbeat, Input, Observation, Output};
+use regent_core::power_fencing::{Fencer, FencingState, FencingStatus, Heartbeat, Input, Observation, Output};
 use regent_core::{MemberId, coordinator};
 use regent_node::clock;
 use regent_node::config::Config;
@@ -35,7 +35,6 @@ pub(crate) struct PowerFencing {
     /// `None` unless the cluster has two members.
     fencer: Option<Fencer>,
     devices: Vec<FenceDevice>,
-    saved: Option<Arming>,
     /// Ends all fence agents. `power_off` is its child.
     running: CancellationToken,
     power_off: CancellationToken,
@@ -56,7 +55,6 @@ impl PowerFencing {
                 .unwrap_or_default(),
             fencer: None,
             devices: Vec::new(),
-            saved: tasks::load_arming(&config.directory),
             running: CancellationToken::new(),
             power_off: CancellationToken::new(),
             exit_wanted_at: None,
@@ -130,9 +128,11 @@ impl Runtime {
             let host = peer.and_then(|(_, info)| split_address(&info.peer_address).ok()).unwrap_or_default().0;
             fencing.devices = fencing.file.devices(&host).to_vec();
             let names = fencing.devices.iter().map(FenceDevice::name).collect();
-            fencing.fencer = peer.map(|(id, _)| Fencer::new(*id, names, fencing.file.delay(), fencing.saved));
+            fencing.fencer = peer.map(|(id, _)| Fencer::new(*id, names, fencing.file.delay(), None));
         }
-        Some(Observation::new(clock::now(), &self.member, &state, voters, consensus.disk_wait()))
+        let now = clock::now();
+        let own = Observation::new(now, &self.member, &state, voters, consensus.disk_wait());
+        Some(own.with_history(clock::wall_ms(), self.routing.quorum_age(now)))
     }
 
     fn execute_fencing(&mut self, output: Output) {
@@ -140,10 +140,6 @@ impl Runtime {
         let shared = Arc::clone(&self.shared);
         match output {
             Output::Send(heartbeat) => drop(spawn(tasks::send_heartbeat(shared, peer, heartbeat))),
-            Output::Save(arming) => {
-                fencing.saved = Some(arming);
-                tokio::task::spawn_blocking(move || tasks::save_arming(&shared.agent_dir, arming));
-            }
             Output::Check { id, device } => {
                 spawn(tasks::check(shared, id, fencing.devices[device].clone(), fencing.running.clone()));
             }
@@ -157,7 +153,11 @@ impl Runtime {
         }
     }
 
-    fn publish_fencing(&self, own: &Observation) {
+    fn publish_fencing(&mut self, own: &Observation) {
+        let split_brain = self.fencer().and_then(|fencer| fencer.split_brain(own));
+        if let Some((_, coordinator)) = &mut self.coordinator {
+            coordinator.hold(split_brain);
+        }
         let new = self.fencer().map_or_else(Published::default, |fencer| Published {
             peer: Some(fencer.peer()),
             vote_goal: fencer.vote_goal(own),

@@ -129,7 +129,11 @@ impl Routing {
 
     /// Whether no quorum was confirmed for a whole lease, so that this agent's knowledge may be stale.
     pub(crate) fn has_lost_quorum(&self, now: Clocks, lease: Duration) -> bool {
-        now.at_most_since(self.quorum_confirmed_at) > lease
+        self.quorum_age(now) > lease
+    }
+
+    pub(crate) fn quorum_age(&self, now: Clocks) -> Duration {
+        now.at_most_since(self.quorum_confirmed_at)
     }
 }
 

@@ -111,7 +111,7 @@ impl AgentBackend {
             self.shared.send(Event::GetCluster(sender)).await;
             receiver.await.ok()
         };
-        timeout(RPC_TIMEOUT, request).await.ok().flatten().unwrap_or_else(|| self.cluster())
+        timeout(self.shared.deadline(RPC_TIMEOUT), request).await.ok().flatten().unwrap_or_else(|| self.cluster())
     }
 
     /// Fetches the leader's view. The leader sends only its newest history entries, and the local state supplies the older ones.
@@ -131,7 +131,7 @@ impl AgentBackend {
     /// Waits briefly for a Raft leader. There is none while the leadership moves away from a new primary.
     async fn await_leader(&self) -> Result<MemberId, ActError> {
         let mut leadership = self.shared.consensus().leadership();
-        let known = timeout(LEADER_WAIT, leadership.wait_for(|state| state.leader.is_some())).await;
+        let known = timeout(self.shared.deadline(LEADER_WAIT), leadership.wait_for(|state| state.leader.is_some())).await;
         let leader = known.ok().and_then(|result| result.ok()?.leader);
         leader.ok_or_else(|| ActError::Unavailable("there is no Raft leader: a majority of the agents must be up".to_owned()))
     }
@@ -142,7 +142,7 @@ impl AgentBackend {
 }
 
 pub(crate) async fn propose(shared: &Shared, command: Command) -> Result<Value, ActError> {
-    match shared.consensus().propose(command, ACTION_TIMEOUT).await {
+    match shared.consensus().propose(command, shared.deadline(ACTION_TIMEOUT)).await {
         Ok(Applied::Rejected(rejection)) => Err(ActError::Conflict(rejection.to_string())),
         Ok(applied) => Ok(json!({ "result": applied.to_string() })),
         Err(error @ (ProposeError::NotLeader(_) | ProposeError::Timeout(_))) => Err(ActError::Unavailable(error.to_string())),

@@ -53,11 +53,13 @@ pub(crate) struct Conditions {
     active: Mutex<BTreeMap<Source, EngineError>>,
     /// What a long operation is waiting for, or empty.
     wait_reason: Mutex<String>,
+    /// The resource that clients have used up, and its holders.
+    exhaustion: Mutex<Option<String>>,
 }
 
 impl Conditions {
     pub(crate) fn new(metrics: Arc<ApiMetrics>) -> Self {
-        Self { metrics, active: Mutex::default(), wait_reason: Mutex::default() }
+        Self { metrics, active: Mutex::default(), wait_reason: Mutex::default(), exhaustion: Mutex::default() }
     }
 
     pub(crate) fn metrics(&self) -> &ApiMetrics {
@@ -88,6 +90,15 @@ impl Conditions {
         }
         for fault in PERSISTENT_FAULTS {
             self.metrics.member.set_error(fault.as_str(), active.values().any(|error| error.fault == fault));
+        }
+    }
+
+    pub(crate) fn set_exhaustion(&self, message: Option<String>) {
+        let before = std::mem::replace(&mut *self.exhaustion.lock().unwrap_or_else(PoisonError::into_inner), message.clone());
+        match (before, message) {
+            (None, Some(problem)) => tracing::warn!(problem, "Needs attention"),
+            (Some(_), None) => tracing::info!(was = "resource_exhausted", "Condition resolved"),
+            _ => {}
         }
     }
 
@@ -122,6 +133,10 @@ impl Conditions {
             if !reason.contains(&error.detail) {
                 reason = if reason.is_empty() { error.to_string() } else { format!("{reason}; {error}") };
             }
+        }
+        // It comes first, because it explains the probes' errors.
+        if let Some(exhaustion) = &*self.exhaustion.lock().unwrap_or_else(PoisonError::into_inner) {
+            reason = if reason.is_empty() { exhaustion.clone() } else { format!("{exhaustion}; {reason}") };
         }
         let wait = self.wait_reason.lock().unwrap_or_else(PoisonError::into_inner);
         if !wait.is_empty() && !reason.contains(wait.as_str()) {

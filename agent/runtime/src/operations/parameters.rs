@@ -112,6 +112,11 @@ impl Operations {
         self.run_id.store(regent_node::random::number(), Relaxed);
     }
 
+    /// Whether the server was started, and has not answered since.
+    pub(crate) fn is_server_starting(&self) -> bool {
+        self.parameters.lock().starting.is_some()
+    }
+
     pub(crate) fn on_start_failed(&self, reason: &str, log_tail: &str) {
         let mut state = self.parameters.lock();
         if state.starting.take().is_some() {

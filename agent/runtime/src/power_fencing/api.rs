@@ -24,6 +24,8 @@ const TAKEOVER_WAIT: Duration = Duration::from_secs(20);
 pub(crate) struct Confirmation {
     /// The member that is powered off.
     confirm_off: String,
+    #[serde(default)]
+    allow_data_loss: bool,
 }
 
 pub(crate) async fn status(shared: &Shared) -> Value {
@@ -33,12 +35,19 @@ pub(crate) async fn status(shared: &Shared) -> Value {
     json!(status)
 }
 
-pub(crate) async fn confirm(shared: &Shared, Confirmation { confirm_off: name }: Confirmation) -> Result<Value, ActError> {
+pub(crate) async fn confirm(shared: &Shared, request: Confirmation) -> Result<Value, ActError> {
+    let Confirmation { confirm_off: name, allow_data_loss } = request;
     let (state, me) = (shared.state(), shared.name_of(shared.me));
     let inactive = || ActError::Conflict(format!("power fencing is not active on {me}"));
     let peer = shared.fencing.borrow().peer.and_then(|peer| state.members.get(&peer)).ok_or_else(inactive)?;
     if peer.name != name {
         return Err(ActError::Invalid(format!("{me} can continue only without {}", peer.name)));
+    }
+    let is_primary = state.primary.as_ref().is_some_and(|primary| primary.member == shared.me || primary.member.is_source());
+    if state.sync.mode == regent_core::state::SyncMode::Async && !is_primary && !allow_data_loss {
+        return Err(ActError::Conflict(format!(
+            "replication is asynchronous, so {me} may lack writes that {name} has acknowledged: start {name}, or add --allow-data-loss"
+        )));
     }
     let connects =
         [&peer.peer_address, &peer.database_address].map(|address| timeout(CONFIRMATION_CHECK_WAIT, TcpStream::connect(address)));

@@ -104,7 +104,7 @@ pub(crate) async fn serve_clone(
     // The supervisor runs one job at a time, so a second request is refused immediately instead of waiting.
     let guard = DonorGuard::acquire(&shared, &fifo).ok_or("the donor is serving another clone: try again later")?;
     // Refuse if the server is still starting: the clone tool would wait for it, and block the recipient.
-    if let Err(error) = engine.status(STATUS_TIMEOUT).await {
+    if let Err(error) = engine.status(shared.deadline(STATUS_TIMEOUT)).await {
         return Err(format!("the server does not answer, try again later: {error}"));
     }
     if let Err(error) = fs::create_fifo(&fifo) {

@@ -3,11 +3,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use regent_engine::Resource;
 use tokio::time::sleep;
 
 use super::probes::Prober;
 
 const PERIOD: Duration = Duration::from_secs(30);
+/// The period while clients have all connection slots.
+const EXHAUSTED_PERIOD: Duration = Duration::from_secs(2);
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Every nth poll also reads the database sizes.
 const SIZE_POLL_EVERY: u32 = 10;
@@ -29,8 +32,13 @@ impl Prober {
             if let Err(error) = &counts {
                 tracing::debug!(%error, "Cannot read the server's counters");
             }
+            // The probes cannot notice this, because slots are reserved for them.
+            if counts.as_ref().is_ok_and(|counts| Resource::lacks_connections(self.engine.kind(), counts)) {
+                self.shared.exhaustion.record_lack(Resource::Connections);
+                pause = EXHAUSTED_PERIOD;
+            }
             self.shared.conditions.metrics().database.update(counts.ok().as_ref());
-            polls = polls.wrapping_add(1);
+            polls = polls.wrapping_add(u32::from(pause == PERIOD || polls.is_multiple_of(SIZE_POLL_EVERY)));
         }
     }
 }

@@ -32,7 +32,6 @@ pub(crate) struct ServerSaturation {
     timed_out: Notify,
     saturated: AtomicBool,
     disk_is_slow: AtomicBool,
-    used_short_deadline: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -85,13 +84,6 @@ impl ServerSaturation {
     /// Extends the `base` deadline of a probe while the server is saturated.
     pub(crate) fn deadline(&self, base: Duration) -> Duration {
         if self.saturated.load(Ordering::Relaxed) { base * TIMEOUT_FACTOR } else { base }
-    }
-
-    /// The deadline of a write probe. Under saturation, every second probe keeps the short `base` deadline, so that it can still
-    /// detect a backup's lock. The engine looks for that lock after a timeout, and finds it only if the process list shows the
-    /// probe still waiting for it.
-    pub(crate) fn write_deadline(&self, base: Duration) -> Duration {
-        if self.used_short_deadline.fetch_not(Ordering::Relaxed) { self.deadline(base) } else { base }
     }
 }
 

@@ -12,6 +12,7 @@ mod start;
 mod stop;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 pub(crate) use address::host_for_replication;
@@ -40,6 +41,8 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The minimum deadline of a promotion. The lease bounds it as well.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
 const DEMOTE_TIMEOUT: Duration = Duration::from_secs(4);
+const CONFIRMATION_DOUBLINGS_MAX: u32 = 2;
+
 /// The timeout for swapping in a new data directory, including the sync of data that are still in the page cache.
 pub(crate) const SWAP_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -92,14 +95,14 @@ impl Executor {
                 let followed = self.follow(primary, (acknowledges, unsynced), primary_pos, local, superseded).await;
                 followed.map_err(|error| self.protect_unreplicated_writes(primary, error))
             }
-            Op::PauseReceiver => self.engine.pause_receiver(TIMEOUT).await.map(|()| OpOutcome::Done),
+            Op::PauseReceiver => self.engine.pause_receiver(self.timeout()).await.map(|()| OpOutcome::Done),
             Op::Promote { required_acks, timeline } => self.promote(required_acks, timeline).await,
             Op::PrepareStop => self.prepare_stop().await,
             Op::Demote if let Some(epoch) = self.ending_epoch => self.end_writes(epoch).await,
             Op::Demote => self.demote().await,
             Op::SoftFence => self.soft_fence().await,
             Op::Stop => self.apply_and_stop().await,
-            Op::Admit => self.engine.admit_clients(true, TIMEOUT).await.map(|()| OpOutcome::Done),
+            Op::Admit => self.engine.admit_clients(true, self.timeout()).await.map(|()| OpOutcome::Done),
             Op::TakeIn { now: current, life: target, new } => {
                 Ok(self.swap_data(Job::TakeIn { now: current, life: target, new }).await)
             }
@@ -110,7 +113,7 @@ impl Executor {
     async fn promote(&self, required_acks: u32, timeline: Option<u32>) -> Result<OpOutcome, EngineError> {
         // Allow twice the timeout: the Raft leader decides when to give up, and may have doubled the timeout in a cluster state
         // that this member has not applied yet.
-        let deadline = PROMOTE_TIMEOUT.max(self.state.borrow().promotion_timeout() * 2);
+        let deadline = PROMOTE_TIMEOUT.max(self.state.borrow().slow_promotion_timeout() * 2);
         if let Some((next, recovery)) = timeline.zip(self.engine.wal_recovery()) {
             recovery.skip_timeline_ids(self.shared.host(), next, deadline).await?;
         }
@@ -138,6 +141,11 @@ impl Executor {
             Err(error) => (error.to_string(), false),
         };
         OpOutcome::Failed { reason, refused, diverged: false, unknown: !refused }
+    }
+
+    /// The timeout of a short operation.
+    fn timeout(&self) -> Duration {
+        self.shared.deadline(TIMEOUT)
     }
 
     fn wal_recovery(&self) -> Result<&dyn WalRecovery, EngineError> {
@@ -207,7 +215,9 @@ impl Executor {
 
     /// Runs one operation on the sync set, the replicas that may acknowledge commits.
     pub(crate) async fn run_sync_set_op(self, op: SyncOp) -> Result<Option<Position>, String> {
-        let timeout = self.state.borrow().settings.sync_change_timeout();
+        // Each confirmation that times out gives the next one longer, or a slow replica would never become synchronous.
+        let late = self.shared.late_confirmations.load(Relaxed).min(CONFIRMATION_DOUBLINGS_MAX);
+        let timeout = self.state.borrow().settings.sync_change_timeout() * (1 << late);
         let result = match &op {
             SyncOp::SetRule { required_acks } => {
                 self.engine.set_sync_rule(&self.sync_rule(*required_acks), timeout).await.map(|()| None)
@@ -216,6 +226,11 @@ impl Executor {
             SyncOp::Exclude(member) => self.engine.exclude_replica(*member, timeout).await.map(|()| None),
             SyncOp::Include(member) => self.engine.include_replica(*member, timeout).await.map(|()| None),
         };
+        match &result {
+            Err(error) if error.fault == Fault::Timeout => self.shared.late_confirmations.store(late + 1, Relaxed),
+            Ok(_) if op == SyncOp::Confirm => self.shared.late_confirmations.store(0, Relaxed),
+            _ => {}
+        }
         self.shared.conditions.record_operation(op.name(), result.as_ref().err());
         match result {
             Ok(position) => {
@@ -228,6 +243,11 @@ impl Executor {
             }
         }
     }
+}
+
+/// For a step that changes nothing, so that its timeout leaves no doubt about the server's state.
+fn as_refusal(error: EngineError) -> EngineError {
+    if error.fault == Fault::Timeout { EngineError { fault: Fault::Refused, ..error } } else { error }
 }
 
 fn failed_outcome(error: EngineError) -> OpOutcome {

@@ -129,7 +129,12 @@ impl Preflight {
         if member == self.shared.me {
             return Some(check_local(&self.shared, self.engine.as_deref(), check).await);
         }
-        match self.shared.consensus().call(member, PeerRequest::Preflight(check), CHECK_TIMEOUT + QUERY_TIMEOUT).await {
+        match self
+            .shared
+            .consensus()
+            .call(member, PeerRequest::Preflight(check), self.shared.deadline(CHECK_TIMEOUT + QUERY_TIMEOUT))
+            .await
+        {
             Ok(PeerReply::Preflight(readiness)) => Some(readiness),
             Ok(_) | Err(CallError::Refused { .. }) => None,
             Err(error) => Some(Readiness::Blocked(format!("its agent does not answer ({error})"))),
@@ -140,22 +145,22 @@ impl Preflight {
 pub(crate) async fn check_local(shared: &Shared, engine: Option<&dyn DatabaseEngine>, check: Check) -> Readiness {
     let Some(engine) = engine else { return Readiness::Blocked("a witness has no database".to_owned()) };
     let checked = match check {
-        Check::Primary => check_primary(engine).await,
+        Check::Primary => check_primary(shared, engine).await,
         Check::Replica(position) => check_replica(shared, engine, &position).await,
     };
     checked.unwrap_or_else(|error| Readiness::Blocked(format!("its server does not answer ({error})")))
 }
 
 /// Waits for the writes that are running now, as a demotion would, but without holding up new ones.
-async fn check_primary(engine: &dyn DatabaseEngine) -> Result<Readiness, EngineError> {
-    let deadline = Instant::now() + CHECK_TIMEOUT;
+async fn check_primary(shared: &Shared, engine: &dyn DatabaseEngine) -> Result<Readiness, EngineError> {
+    let deadline = Instant::now() + shared.deadline(CHECK_TIMEOUT);
     // Record the disabled scheduled events now, so that the new primary leaves them disabled. A maintenance script may have just
     // disabled one.
     super::scheduled_events::record_disabled(engine).await;
-    let mut writers = engine.demotion_blockers(QUERY_TIMEOUT).await?;
+    let mut writers = engine.demotion_blockers(shared.deadline(QUERY_TIMEOUT)).await?;
     while !writers.is_empty() && Instant::now() < deadline {
         sleep(POLL).await;
-        let before = std::mem::replace(&mut writers, engine.demotion_blockers(QUERY_TIMEOUT).await?);
+        let before = std::mem::replace(&mut writers, engine.demotion_blockers(shared.deadline(QUERY_TIMEOUT)).await?);
         writers.retain(|writer| before.iter().any(|earlier| earlier.key == writer.key));
     }
     let blocking: Vec<_> = writers
@@ -165,15 +170,15 @@ async fn check_primary(engine: &dyn DatabaseEngine) -> Result<Readiness, EngineE
         .take(MAX_LISTED_WRITERS)
         .collect();
     if blocking.is_empty() {
-        return Ok(Readiness::Ready(engine.status(QUERY_TIMEOUT).await?.position));
+        return Ok(Readiness::Ready(engine.status(shared.deadline(QUERY_TIMEOUT)).await?.position));
     }
     Ok(Readiness::Blocked(blocking.join(", ")))
 }
 
 async fn check_replica(shared: &Shared, engine: &dyn DatabaseEngine, position: &Position) -> Result<Readiness, EngineError> {
-    let deadline = Instant::now() + CHECK_TIMEOUT;
+    let deadline = Instant::now() + shared.deadline(CHECK_TIMEOUT);
     loop {
-        let status = engine.status(QUERY_TIMEOUT).await?;
+        let status = engine.status(shared.deadline(QUERY_TIMEOUT)).await?;
         if status.position.contains(position) && status.applied() >= Some(position.amount()) {
             if let Some(reason) = log_retention::archive_obstacle(shared, engine, &status.position).await? {
                 return Ok(Readiness::Blocked(reason.to_owned()));
@@ -181,7 +186,7 @@ async fn check_replica(shared: &Shared, engine: &dyn DatabaseEngine, position: &
             return Ok(Readiness::Ready(status.position));
         }
         if Instant::now() >= deadline {
-            return Ok(Readiness::Blocked(lag_reason(&status, &engine.replay_blockers(QUERY_TIMEOUT).await?)));
+            return Ok(Readiness::Blocked(lag_reason(&status, &engine.replay_blockers(shared.deadline(QUERY_TIMEOUT)).await?)));
         }
         sleep(POLL).await;
     }

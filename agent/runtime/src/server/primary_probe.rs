@@ -25,7 +25,7 @@ const DEADLINE: Duration = Duration::from_millis(800);
 pub(crate) async fn probe(shared: &Shared, primary: MemberId, address: &str) -> Responder {
     let Ok((host, port)) = split_address(address) else { return Responder::Server };
     let (host, _) = host_for_replication(shared, primary, host).await;
-    let server = server_answers(&host, port);
+    let server = server_answers(&host, port, shared.deadline(DEADLINE));
     let agent = shared.consensus().call(primary, PeerRequest::MemberStatus, DEADLINE);
     tokio::pin!(server, agent);
     let (server_answered, agent_answered) = tokio::select! {
@@ -39,9 +39,9 @@ pub(crate) async fn probe(shared: &Shared, primary: MemberId, address: &str) -> 
     }
 }
 
-async fn server_answers(host: &str, port: u16) -> bool {
+async fn server_answers(host: &str, port: u16, deadline: Duration) -> bool {
     let attempts: FuturesUnordered<_> = (0..ATTEMPTS).map(|index| await_greeting(host, port, ATTEMPT_INTERVAL * index)).collect();
-    timeout(DEADLINE, attempts.into_future()).await.is_ok()
+    timeout(deadline, attempts.into_future()).await.is_ok()
 }
 
 /// Waits for the server's greeting, because the kernel accepts connections even for a suspended server. Not logging in is safe:
@@ -71,9 +71,9 @@ mod tests {
             stream.write_u8(10).await.expect("a greeting");
             stream
         };
-        assert!(tokio::join!(server_answers("127.0.0.1", port), greet).0);
-        assert!(!server_answers("127.0.0.1", port).await);
+        assert!(tokio::join!(server_answers("127.0.0.1", port, DEADLINE), greet).0);
+        assert!(!server_answers("127.0.0.1", port, DEADLINE).await);
         drop(listener);
-        assert!(server_answers("127.0.0.1", port).await);
+        assert!(server_answers("127.0.0.1", port, DEADLINE).await);
     }
 }

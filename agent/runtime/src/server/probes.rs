@@ -78,7 +78,9 @@ impl Prober {
         crate::task::spawn(self.clone().reap_dead_clients());
         crate::task::spawn(self.clone().watch_scheduled_events());
         crate::task::spawn(self.clone().watch_saturation());
+        crate::task::spawn(self.clone().watch_exhaustion());
         crate::task::spawn(self.clone().throttle_commits());
+        crate::task::spawn(self.clone().unblock_commits());
         crate::task::spawn(self.clone().drain());
         crate::task::spawn(self.poll_replicas());
     }
@@ -86,6 +88,12 @@ impl Prober {
     /// The deadline of a probe, extended while the server is saturated.
     pub(crate) fn deadline(&self) -> Duration {
         self.shared.saturation.deadline(self.base_deadline())
+    }
+
+    /// The deadline of a probe whose last attempt may have `timed_out`. A server that is only slow passes the long second attempt
+    /// before its health budget ends.
+    fn retry_deadline(&self, usual: Duration, timed_out: bool) -> Duration {
+        if timed_out { usual.max(Duration::from_millis(self.state.borrow().settings.health_budget_ms)) } else { usual }
     }
 
     pub(crate) fn base_deadline(&self) -> Duration {
@@ -114,6 +122,7 @@ impl Prober {
     }
 
     async fn probe_status(self) {
+        let mut timed_out = false;
         loop {
             self.wait_for_poll(IDLE_TICK).await;
             if !self.shared.server_up.load(Ordering::Relaxed) || self.is_suspended() {
@@ -122,7 +131,8 @@ impl Prober {
             }
             let operation_count = self.shared.operation_counter.load(Ordering::Relaxed);
             let (started, polled_ms) = (Instant::now(), clock::wall_ms());
-            let result = self.engine.status(self.deadline()).await;
+            let result = self.engine.status(self.retry_deadline(self.deadline(), timed_out)).await;
+            timed_out = is_timeout(&result);
             self.record_result("kept", started, result.as_ref().err()).await;
             if result.as_ref().is_ok_and(unreplayable::may_have_failed) {
                 unreplayable::report(&self.shared, &*self.engine).await;
@@ -153,7 +163,7 @@ impl Prober {
             ProbeKind::Write => shared.serving.load(Ordering::Relaxed),
             _ => shared.server_up.load(Ordering::Relaxed),
         };
-        let (mut period, mut pings) = (PROBE_PERIOD, 0_u32);
+        let (mut period, mut pings, mut timed_out) = (PROBE_PERIOD, 0_u32, false);
         loop {
             tick::sleep(std::mem::replace(&mut period, PROBE_PERIOD)).await;
             if !applies(&self.shared) || self.is_suspended() {
@@ -165,19 +175,20 @@ impl Prober {
             let result = match kind {
                 // Report a disk error even if the probe succeeds: a full disk may block commits but not the probe's write.
                 ProbeKind::Write => {
-                    let written = self.engine.probe_write(self.shared.saturation.write_deadline(self.base_deadline())).await;
+                    // The attempts alternate, because the engine finds a backup's lock only while the probe still waits for it.
+                    let deadline = if timed_out { self.retry_deadline(self.deadline(), true) } else { self.base_deadline() };
+                    let written = self.engine.probe_write(deadline).await;
                     self.shared.conditions.disk_error().map_or(written, Err)
                 }
                 _ if pings > 0 => self.engine.probe_liveness(self.deadline()).await,
-                _ => self.engine.probe_connect(self.deadline()).await,
+                _ => self.engine.probe_connect(self.retry_deadline(self.deadline(), timed_out)).await,
             };
+            timed_out = is_timeout(&result) && !(timed_out && kind == ProbeKind::Write);
             pings = if result.is_ok() { pings.checked_sub(1).unwrap_or(PINGS_PER_LOGIN) } else { 0 };
             self.record_result(kind.as_str(), started, result.as_ref().err()).await;
             if operation_count == self.shared.operation_counter.load(Ordering::Relaxed) {
                 let error = result.err().filter(|error| self.is_unhealthy(kind, error)).map(|error| error.to_string());
-                if error.is_some() {
-                    period = RETRY_DELAY;
-                }
+                period = if error.is_some() { RETRY_DELAY } else { pause_after(started.elapsed()) };
                 self.shared.send(Event::Member(Box::new(Input::Probed { kind, took: started.elapsed(), error }))).await;
             }
         }
@@ -222,9 +233,9 @@ impl Prober {
 
     /// Probes the data volume through the supervisor. Only errors of the volume count as faults, not a slow reply.
     async fn probe_disk(self) {
-        let mut down_rounds = 0_u32;
+        let (mut down_rounds, mut period) = (0_u32, PROBE_PERIOD);
         loop {
-            tick::sleep(PROBE_PERIOD).await;
+            tick::sleep(period).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
                 // Keep measuring: if a full disk prevents the server's start, space is freed only after a measurement shows that.
                 if down_rounds.is_multiple_of(DISK_PROBE_EVERY_WHILE_DOWN) {
@@ -234,6 +245,7 @@ impl Prober {
                 continue;
             }
             down_rounds = 0;
+            let started = Instant::now();
             let mut probed = self.shared.host().call_supervisor(Rpc::ProbeDisk, self.base_deadline()).await;
             if matches!(&probed, Err(error) if error.fault == Fault::Tool) {
                 // The supervisor may be writing a small file, such as a snapshot marker. A hung disk also fails the retry.
@@ -246,6 +258,7 @@ impl Prober {
                 self.shared.send(Event::Member(Box::new(Input::DiskProbed { stalled: timed_out }))).await;
             }
             self.shared.saturation.record_disk_probe(&probed, timed_out);
+            period = if probed.is_ok() { pause_after(started.elapsed()) } else { PROBE_PERIOD };
             match probed {
                 Ok(RpcReply::Probed { free_bytes, size_bytes, .. }) => {
                     if let Some(wal) = self.engine.wal_retention() {
@@ -260,6 +273,7 @@ impl Prober {
                 }
                 Err(error) => tracing::debug!(%error, "The data volume's probe has no result"),
             }
+            self.shared.exhaustion.record(self.shared.conditions.disk_error().as_ref());
             self.report_disk_fault().await;
         }
     }
@@ -332,7 +346,7 @@ impl Prober {
                 continue;
             }
             serving_since.get_or_insert_with(Instant::now);
-            match self.engine.connected_replicas(self.deadline()).await {
+            match self.engine.connected_replicas(self.shared.deadline(self.base_deadline()).max(self.deadline())).await {
                 Ok(replicas) => {
                     let replica = |replica: regent_engine::Attached| AttachedReplica {
                         member: replica.member,
@@ -362,12 +376,22 @@ impl Prober {
     async fn record_result(&self, name: &'static str, started: Instant, error: Option<&EngineError>) {
         let ms = started.elapsed().as_secs_f64() * 1000.0;
         self.shared.saturation.record_probe(error);
+        self.shared.exhaustion.record(error);
         self.shared.conditions.record(Source::Probe(name), error);
         // Clear any login error from the server's start. If logins still fail, each probe records that as its own condition.
         self.shared.conditions.record(Source::Account, None);
         let error = error.map(|error| (error.fault.as_str(), error.to_string()));
         self.shared.send(Event::ProbeResult(name, ms, error)).await;
     }
+}
+
+/// The pause after a probe. It is longer on a slow disk, where each probe's flush delays the clients' commits.
+fn pause_after(took: Duration) -> Duration {
+    (took * 4).clamp(PROBE_PERIOD, PROBE_PERIOD * 4)
+}
+
+fn is_timeout<T>(result: &Result<T, EngineError>) -> bool {
+    result.as_ref().is_err_and(|error| error.fault == Fault::Timeout)
 }
 
 fn server_facts(status: Status, disk_works: bool, outdated: bool) -> ServerFacts {

@@ -72,10 +72,12 @@ pub(crate) async fn probe(shared: &Shared, member: MemberId) -> Option<String> {
     let (host, port) = split_address(advertised).ok()?;
     let (host, _) = host_for_replication(shared, member, host).await;
     let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    let error = timeout(PROBE_TIMEOUT, spawn_blocking(move || regent_sys::port::probe(&address, CONNECT_TIMEOUT)))
-        .await
-        .ok()?
-        .ok()?
-        .err()?;
+    let connect_timeout = shared.deadline(CONNECT_TIMEOUT);
+    let error =
+        timeout(shared.deadline(PROBE_TIMEOUT), spawn_blocking(move || regent_sys::port::probe(&address, connect_timeout)))
+            .await
+            .ok()?
+            .ok()?
+            .err()?;
     Some(Reason::AddressUnreachable.tag(format!("{} cannot connect to its server at {advertised}: {error}", shared.me)))
 }

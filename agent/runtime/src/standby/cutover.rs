@@ -11,7 +11,7 @@ use regent_engine::{EngineError, Fault, Permit};
 use regent_node::external::ExternalPrimary;
 
 use super::permit::EpochPermit;
-use super::{PROPOSE_TIMEOUT, QUORUM_TIMEOUT, Standby};
+use super::{ANNOUNCE_TIMEOUT, PROPOSE_TIMEOUT, Standby};
 use crate::event_loop::Event;
 
 /// The timeout for fencing or unfencing. The coordinator on the Raft leader waits a little longer.
@@ -34,19 +34,23 @@ impl Standby {
     /// that was declared lost and comes back, which is always fenced.
     async fn stop_writes(&self, permit: &dyn Permit) -> Result<Position, EngineError> {
         match self.shared.external.as_ref().and_then(ExternalPrimary::endpoint) {
-            Some(source) if source.closed_by_hand => self.source()?.closed(FENCE_TIMEOUT).await,
+            Some(source) if source.closed_by_hand => self.source()?.closed(self.shared.deadline(FENCE_TIMEOUT)).await,
             _ => self.fence(permit).await,
         }
     }
 
     pub(super) async fn fence(&self, permit: &dyn Permit) -> Result<Position, EngineError> {
-        let Some((_, site)) = self.site() else { return self.source()?.block_source_writes(permit, FENCE_TIMEOUT).await };
+        let Some((_, site)) = self.site() else {
+            return self.source()?.block_source_writes(permit, self.shared.deadline(FENCE_TIMEOUT)).await;
+        };
         let handed_over = site.demote(&self.cluster_id(), permit).await;
         handed_over.map(|to| to.held).map_err(|error| refusal_error("fence the other site", &error))
     }
 
     pub(super) async fn unfence(&self, permit: &dyn Permit) -> Result<(), EngineError> {
-        let Some((_, site)) = self.site() else { return self.source()?.unblock_source_writes(permit, FENCE_TIMEOUT).await };
+        let Some((_, site)) = self.site() else {
+            return self.source()?.unblock_source_writes(permit, self.shared.deadline(FENCE_TIMEOUT)).await;
+        };
         site.undo_demote(&self.cluster_id(), permit).await.map_err(|error| refusal_error("unfence the other site", &error))
     }
 
@@ -79,7 +83,7 @@ impl Standby {
                 let (member, reason) = (MemberId::SOURCE, "cutover".to_owned());
                 let vacate = Command::Vacate { member, epoch, reason, position: Some(position.clone()) };
                 *in_doubt = self.with_raft_term(epoch);
-                let proposed = self.shared.consensus().propose_local(vacate, PROPOSE_TIMEOUT).await;
+                let proposed = self.shared.consensus().propose_local(vacate, self.shared.deadline(PROPOSE_TIMEOUT)).await;
                 if !matches!(proposed, Err(ProposeError::Unknown(_))) {
                     *in_doubt = None;
                 }
@@ -104,7 +108,7 @@ impl Standby {
         for peer in state.members.keys().copied().filter(|peer| *peer != self.shared.me) {
             let (shared, request) = (Arc::clone(&self.shared), PeerRequest::Announce(announce.clone()));
             crate::task::spawn(async move {
-                let _ignored = shared.consensus().call(peer, request, QUORUM_TIMEOUT).await;
+                let _ignored = shared.consensus().call(peer, request, ANNOUNCE_TIMEOUT).await;
             });
         }
         self.shared.send(Event::Announce(announce)).await;

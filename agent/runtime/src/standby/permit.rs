@@ -7,7 +7,7 @@ use regent_core::state::Command;
 use regent_core::{Epoch, MemberId};
 use regent_engine::Permit;
 
-use super::{PROPOSE_TIMEOUT, QUORUM_TIMEOUT};
+use super::PROPOSE_TIMEOUT;
 use crate::shared::Shared;
 
 /// Permits fencing and unfencing while the external server is the primary of `epoch`.
@@ -23,7 +23,8 @@ pub(super) struct PrimaryPermit<'a>(pub(super) &'a Shared, pub(super) Epoch);
 impl Permit for EpochPermit<'_> {
     async fn is_still_valid(&self) -> bool {
         let consensus = self.shared.consensus();
-        if consensus.read_index(QUORUM_TIMEOUT).await.is_err() {
+        let patience = consensus.state().borrow().state.settings.patience();
+        if consensus.read_index(patience).await.is_err() {
             return false;
         }
         let state = Arc::clone(&consensus.state().borrow().state);

@@ -49,7 +49,7 @@ impl fmt::Display for SqlError {
 fn classify(number: u16, message: &str) -> Fault {
     match number {
         1040 | 1203 | 1226 => Fault::TooManyConnections,
-        1044 | 1045 | 1142 | 1227 | 1698 | 1820 | 1862 | 3118 | 4151 => Fault::Denied,
+        1044 | 1045 | 1142 | 1227 | 1698 | 1820 | 1862 | 3118 | 3955 | 4150 | 4151 => Fault::Denied,
         // Error 1290 covers many server options, so check that the message names read-only.
         1290 if message.contains("read-only") || message.contains("read_only") => Fault::ReadOnly,
         1792 | 1836 => Fault::ReadOnly,

@@ -7,14 +7,27 @@ use regent_core::message::{Answer, Order, PeerReply, PeerRequest};
 use regent_core::state::{ClusterIdentity, Command};
 use regent_core::{MemberId, coordinator, member};
 use regent_node::clock;
-use tokio::time::timeout;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-use super::{PROPOSE_TIMEOUT, RPC_TIMEOUT, log_outcome, spawn};
+use super::{PROPOSE_TIMEOUT, log_outcome, spawn};
 use crate::event_loop::{Event, OrderCaller, Runtime};
 
-/// Time for a replica to stop receiving and report its position. Includes the catch-up of a switchover.
-const FREEZE_TIMEOUT: Duration = Duration::from_millis(3500);
-const DEMOTE_TIMEOUT: Duration = Duration::from_secs(8);
+/// While an order awaits its answer, it is repeated at most this often. Each copy would need a connection of its own.
+const UNANSWERED_ORDER_RETRY: Duration = Duration::from_secs(1);
+
+pub(crate) struct SentOrder {
+    order: Order,
+    at: Instant,
+    /// Closed when the call has ended.
+    call: oneshot::Sender<()>,
+}
+
+impl SentOrder {
+    fn makes_needless(&self, copy: &Order, retry: Duration) -> bool {
+        self.order == *copy && !self.call.is_closed() && self.at.elapsed() < retry
+    }
+}
 
 impl Runtime {
     pub(crate) fn execute_coordinator_output(&mut self, term: u64, output: coordinator::Output) {
@@ -22,9 +35,9 @@ impl Runtime {
         let to_event = move |input: coordinator::Input| Event::Coordinator { term, input: Box::new(input) };
         match output {
             coordinator::Output::Read { id } => {
-                let rpc_timeout = self.member.state().settings.rpc_timeout();
+                let lease = self.member.state().settings.lease();
                 spawn(async move {
-                    let ok = shared.consensus().read_index(rpc_timeout).await.is_ok();
+                    let ok = shared.consensus().read_index(lease).await.is_ok();
                     shared.send(to_event(coordinator::Input::ReadDone { id, ok })).await;
                 });
             }
@@ -33,13 +46,14 @@ impl Runtime {
             coordinator::Output::Propose { id, proposal } => {
                 spawn(async move {
                     let text = shared.with_names(&proposal.to_string());
-                    let applied = log_outcome(&text, shared.consensus().propose_local(*proposal, PROPOSE_TIMEOUT).await);
+                    let applied =
+                        log_outcome(&text, shared.consensus().propose_local(*proposal, shared.deadline(PROPOSE_TIMEOUT)).await);
                     shared.send(to_event(coordinator::Input::Proposed { id, applied })).await;
                 });
             }
             coordinator::Output::Transfer { to } => {
                 spawn(async move {
-                    if let Err(error) = shared.consensus().transfer_leadership(to, PROPOSE_TIMEOUT).await {
+                    if let Err(error) = shared.consensus().transfer_leadership(to, shared.deadline(PROPOSE_TIMEOUT)).await {
                         tracing::info!(to = %shared.name_of(to), %error, "Cannot transfer the Raft leadership");
                     }
                 });
@@ -66,15 +80,22 @@ impl Runtime {
             });
             return;
         }
-        let rpc_timeout = match &order {
-            Order::Freeze { .. } => FREEZE_TIMEOUT,
-            Order::Demote { .. } => DEMOTE_TIMEOUT,
-            _ => RPC_TIMEOUT,
+        if self.sent_orders.get(&to).is_some_and(|sent| sent.makes_needless(&order, shared.deadline(UNANSWERED_ORDER_RETRY))) {
+            return;
+        }
+        let (call, running) = oneshot::channel();
+        self.sent_orders.insert(to, SentOrder { order: order.clone(), at: Instant::now(), call });
+        // The coordinator has deadlines of its own, so any answer is welcome.
+        let settings = &self.member.state().settings;
+        let timeout = match order {
+            Order::Freeze { .. } | Order::Demote { .. } => settings.slow_step_timeout(),
+            _ => settings.patience(),
         };
         spawn(async move {
-            let reply = timeout(rpc_timeout, shared.consensus().call(to, PeerRequest::Order(order), rpc_timeout)).await;
+            let reply = shared.consensus().call(to, PeerRequest::Order(order), timeout).await;
+            drop(running);
             let answer = match reply {
-                Ok(Ok(PeerReply::Answer(answer))) => Some(answer),
+                Ok(PeerReply::Answer(answer)) => Some(answer),
                 other => {
                     tracing::debug!(%to, ?other, "The member did not answer the coordinator's command");
                     None

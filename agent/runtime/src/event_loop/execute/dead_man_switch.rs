@@ -52,9 +52,13 @@ pub(crate) async fn drive_dead_man_switch(shared: Arc<Shared>, mut requests: mps
         }
         match request {
             DeadManRequest::Arm { epoch, deadline, request } => {
-                let result = shared.host().call_supervisor(*request, RPC_TIMEOUT).await;
+                let result = shared.host().call_supervisor(*request, shared.state().settings.patience()).await;
                 if let Err(error) = &result {
                     tracing::warn!(%epoch, %error, "The supervisor did not accept the lease deadline");
+                    // That is no refusal, and the next renewal brings another deadline.
+                    if error.fault == regent_engine::Fault::Timeout {
+                        continue;
+                    }
                 }
                 let input = member::Input::Armed { epoch, deadline, ok: result.is_ok() };
                 shared.send(Event::Member(Box::new(input))).await;

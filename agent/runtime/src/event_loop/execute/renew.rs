@@ -31,7 +31,8 @@ impl Runtime {
             return;
         };
         let shared = Arc::clone(&self.shared);
-        let timeout = self.member.state().settings.rpc_timeout();
+        // A grant is of use for as long as the lease that it would give.
+        let timeout = self.member.state().settings.lease();
         let metrics = Arc::clone(&self.metrics);
         spawn(async move {
             let started = Instant::now();

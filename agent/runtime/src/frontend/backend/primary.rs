@@ -56,13 +56,18 @@ impl AgentBackend {
         }
     }
 
-    /// Whether a target has just returned: it replicates, and the primary is about to make it synchronous.
+    /// Whether a target has just returned: it is about to replicate, or the primary is about to make it synchronous.
     async fn is_joining_sync_set(&self, to: Option<MemberId>) -> bool {
         let (state, members) = (self.shared.state(), self.told_cluster().await.members);
         let streams = |id| {
             members.iter().any(|member| member.id == id && member.role == Role::Replica && member.server == ServerStatus::Running)
         };
-        preflight::future_targets(&state, to).any(streams)
+        let is_repointed = |id| {
+            let is_between = |role| matches!(role, Role::Detached | Role::Frozen);
+            members.iter().any(|member| member.id == id && is_between(member.role) && member.server == ServerStatus::Running)
+        };
+        preflight::future_targets(&state, to).any(|id| streams(id) || is_repointed(id))
+            || preflight::promotion_targets(&state, to).any(is_repointed)
     }
 
     /// The current epoch. Requires `cutover` on a standby cluster and rejects it on any other, so that a cutover is always

@@ -12,7 +12,7 @@ use regent_supervisor::protocol::{Job, Rpc};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{Executor, PEER_TIMEOUT, TIMEOUT, host_for_replication};
+use super::{Executor, PEER_TIMEOUT, as_refusal, host_for_replication};
 use crate::security::replication_tls;
 use crate::server::errant::INSPECT_TIMEOUT;
 
@@ -39,7 +39,7 @@ impl Executor {
         let site = self.site().filter(|_| primary.is_source());
         let site_state = site.map(ExternalPrimary::upstream);
         if let Some(site) = site {
-            self.check_lineage(site).await?;
+            self.check_lineage(site).await.map_err(as_refusal)?;
         }
         let (host, port) = self.address_of(primary)?;
         // If this member may hold writes that the other site lacks, compare positions even if no leader has reported that site's
@@ -55,7 +55,7 @@ impl Executor {
         let (primary_position, (host, by_ip), trusted) =
             tokio::join!(compared, host_for_replication(&self.shared, primary, host), trusted);
         let primary_position = primary_position?;
-        trusted?;
+        trusted.map_err(as_refusal)?;
         let state = self.state.borrow().clone();
         let upstream = Upstream {
             member: primary,
@@ -79,6 +79,9 @@ impl Executor {
             return Err(self.recheck_divergence(error, &upstream.superseded).await);
         }
         if let Some((site, site_state)) = site.zip(site_state) {
+            if let Some(lineage) = site_state.lineage() {
+                self.save_lineage(Some(lineage.in_cluster(&state))).await?;
+            }
             site.set_followed(site_state, &state).await;
         }
         self.shared.record_rejoin_without_repair();
@@ -91,7 +94,7 @@ impl Executor {
     /// restart would not make it faster.
     async fn start_replication(&self, upstream: &Upstream) -> Result<(), EngineError> {
         let deadline = if self.shared.saturation.is_server_slow() { SLOW_START_TIMEOUT } else { START_TIMEOUT };
-        until_superseded(self.engine.follow(upstream, deadline), &upstream.superseded, TIMEOUT).await
+        until_superseded(self.engine.follow(upstream, deadline), &upstream.superseded, self.timeout()).await
     }
 
     /// Frees the space of the directory that a reclone replaced, now that the new copy replicates.
@@ -118,13 +121,13 @@ impl Executor {
     ) -> Result<Position, EngineError> {
         let local = match local {
             Some(local) => local,
-            None => self.engine.status(TIMEOUT).await?.position,
+            None => self.engine.status(self.timeout()).await.map_err(as_refusal)?.position,
         };
         if let Some(known) = known.filter(|known| known.contains(&local)) {
             return Ok(known);
         }
         let local = match self.remove_errant(INSPECT_TIMEOUT, superseded).await {
-            Ok(true) => self.engine.status(TIMEOUT).await?.position,
+            Ok(true) => self.engine.status(self.timeout()).await.map_err(as_refusal)?.position,
             Err(error) if error.fault != Fault::Diverged => return Err(error),
             _ => local,
         };
@@ -142,9 +145,9 @@ impl Executor {
     /// before its primary's position includes it.
     async fn poll_source(&self, local: &Position) -> Result<Position, EngineError> {
         let source = self.external_primary()?;
-        let deadline = Instant::now() + DIVERGENCE_GRACE;
+        let deadline = Instant::now() + self.shared.deadline(DIVERGENCE_GRACE);
         loop {
-            let remote = source.source_status(TIMEOUT).await?.position;
+            let remote = source.source_status(self.timeout()).await.map_err(as_refusal)?.position;
             if remote.contains(local) {
                 return Ok(remote);
             }
@@ -165,7 +168,7 @@ impl Executor {
         if primary.is_source() {
             return self.poll_source(&local).await;
         }
-        let deadline = Instant::now() + DIVERGENCE_GRACE;
+        let deadline = Instant::now() + self.shared.deadline(DIVERGENCE_GRACE);
         let (mut newest, mut may_be_harmless) = (None, true);
         loop {
             if let Ok(PeerReply::Member(view)) =
@@ -234,7 +237,7 @@ mod tests {
         let superseded = CancellationToken::new();
         assert!(until_superseded(slow_start(), &superseded, Duration::ZERO).await.is_ok());
         superseded.cancel();
-        assert!(until_superseded(slow_start(), &superseded, TIMEOUT).await.is_ok());
+        assert!(until_superseded(slow_start(), &superseded, START_TIMEOUT).await.is_ok());
         let abandoned = until_superseded(std::future::pending(), &superseded, Duration::ZERO).await;
         assert_eq!(abandoned.map_err(|error| error.fault), Err(Fault::Timeout));
     }

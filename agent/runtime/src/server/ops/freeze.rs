@@ -6,7 +6,7 @@ use regent_core::message::Ineligible;
 use regent_engine::{EngineError, Fault, FrozenState};
 use tokio_util::sync::CancellationToken;
 
-use super::{Executor, TIMEOUT};
+use super::Executor;
 use crate::server::reachability;
 
 impl Executor {
@@ -21,12 +21,12 @@ impl Executor {
     /// Stops the receiver. If a MariaDB replica is ineligible for promotion, removes its errant transactions and tries again.
     /// They may keep it from applying commits that no other replica has acknowledged.
     async fn stop_receiving(&self, target: Option<&Position>) -> Result<FrozenState, EngineError> {
-        let freeze = || self.engine.freeze_receiver(self.shared.host(), target, TIMEOUT);
+        let freeze = || self.engine.freeze_receiver(self.shared.host(), target, self.timeout());
         let frozen = freeze().await;
         if frozen.as_ref().is_ok_and(|frozen| !matches!(frozen.unfit, Some(Ineligible::For(_)))) {
             return frozen;
         }
-        match self.remove_errant(TIMEOUT, &CancellationToken::new()).await {
+        match self.remove_errant(self.timeout(), &CancellationToken::new()).await {
             Ok(true) => freeze().await,
             // The repair may have changed the position, so the earlier result is invalid.
             Err(error) if error.fault == Fault::Timeout => Err(error),

@@ -77,7 +77,7 @@ impl Executor {
         }
         // Clear the lineage (which cluster and restore the data come from) during the swap. While no lineage is saved, only
         // positions decide whether the data have diverged.
-        self.save_lineage(None).await;
+        self.save_lineage(None).await?;
         match host.call_supervisor(Rpc::Run(Job::SwapIn), SWAP_TIMEOUT).await? {
             RpcReply::Ok => {}
             other => {
@@ -92,7 +92,7 @@ impl Executor {
             external.import_settings(host).await?;
             self.replace_cluster_marker().await?;
         }
-        self.save_lineage(lineage).await;
+        self.save_lineage(lineage).await?;
         self.shared.record_reclone();
         tracing::info!("Replaced the data directory with the clone");
         Ok(())

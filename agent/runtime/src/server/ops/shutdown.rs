@@ -56,13 +56,13 @@ impl Executor {
         let until = Instant::now() + self.stop_timeout / 3;
         let mut deadline = MIN_DEMOTE_TIMEOUT;
         loop {
-            let error = match self.engine.demote(deadline).await {
+            let error = match self.engine.demote(self.shared.deadline(deadline).min(self.stop_timeout / 3).max(deadline)).await {
                 Ok(Demoted::Fenced(position)) => return Ok(position),
                 Ok(Demoted::StopIt) => return Err(EngineError::new("shut down", Fault::Server, "the server is still writable")),
                 Err(error) => error,
             };
             let queried_ms = clock::wall_ms();
-            let status = self.engine.status(TIMEOUT).await?;
+            let status = self.engine.status(self.timeout()).await?;
             let acknowledges = |peer: &MemberView| peer.role == Role::Replica && peer.in_sync_set;
             let is_stuck = status.waiting_commits > 0 && !peer_statuses(&self.shared).await.iter().any(acknowledges);
             if is_stuck || Instant::now() >= until {

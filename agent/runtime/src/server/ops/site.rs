@@ -197,10 +197,11 @@ impl Executor {
         }
     }
 
-    pub(super) async fn save_lineage(&self, lineage: Option<Lineage>) {
-        if let Some(site) = self.site() {
-            site.save_lineage(lineage).await;
-        }
+    pub(super) async fn save_lineage(&self, lineage: Option<Lineage>) -> Result<(), EngineError> {
+        let Some(site) = self.site() else { return Ok(()) };
+        site.save_lineage(lineage.clone()).await;
+        let failed = || EngineError::new("record the origin of the data", Fault::Tool, "cannot write to the agent's directory");
+        (site.lineage() == lineage).then_some(()).ok_or_else(failed)
     }
 
     /// Whether the local data predate a restore of the other site, or belong to another cluster. A rewind cannot fix that.

@@ -25,6 +25,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_DELAY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(300));
 /// How often to check whether a server that accepts no connections yet needs WAL to finish its recovery.
 const RECOVERY_WAL_CHECK_INTERVAL: Duration = Duration::from_millis(1500);
+/// The supervisor writes and syncs several files before it starts the server.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(300);
+
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a newly promoted primary to report its position.
 const SUCCESSOR_WAIT: Duration = Duration::from_millis(1500);
@@ -49,13 +52,13 @@ impl Executor {
         let start = Start { cluster: cluster.clone(), ..start };
         match self.successor_position().await {
             Some(position) => self.engine.start_as_former_primary(host, start, &position).await?,
-            None => drop(host.call_supervisor(Rpc::Start(start), TIMEOUT * 2).await?),
+            None => drop(host.call_supervisor(Rpc::Start(start), PREPARE_TIMEOUT).await?),
         }
         let started = Instant::now();
         let deadline = started + START_TIMEOUT;
         let (mut logged_at, mut wal_checked_at) = (started, started);
         let first_status = loop {
-            match self.engine.status(STATUS_TIMEOUT).await {
+            match self.engine.status(self.shared.deadline(STATUS_TIMEOUT)).await {
                 Ok(status) => break status,
                 Err(error) if matches!(error.fault, Fault::Unreachable | Fault::Timeout) && Instant::now() < deadline => {
                     if logged_at.elapsed() > LOG_INTERVAL {
@@ -98,7 +101,8 @@ impl Executor {
             return Err(EngineError::new("start", Fault::Refused, verdict.message));
         }
         self.engine.recover(host, START_TIMEOUT).await?;
-        let status = self.engine.status(STATUS_TIMEOUT).await?;
+        let slow_step = self.state.borrow().settings.slow_step_timeout();
+        let status = self.engine.status(slow_step).await?;
         let state = self.state.borrow().clone();
         if cluster.is_some() && !state.accepts_system_id(self.shared.me, &status.system_id) {
             let detail = format!(

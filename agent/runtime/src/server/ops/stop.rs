@@ -6,6 +6,7 @@ use std::time::Duration;
 use regent_core::EngineKind;
 use regent_core::member::OpOutcome;
 use regent_core::settings::Acknowledge;
+use regent_core::state::SyncMode;
 use regent_engine::{Demoted, EngineError, Fault};
 use regent_proxyapi::DRAIN_BUDGET;
 use regent_supervisor::protocol::{Exited, Rpc, RpcReply};
@@ -16,8 +17,9 @@ use crate::shared::Shared;
 
 /// How often the agent closes its own connections while the server stops.
 const DISCONNECT_INTERVAL: Duration = Duration::from_millis(200);
-/// The Raft leader turns a switchover into a failover after 5 s, so a refused demotion must be reported before that.
+/// Proxies hold their sessions for about 5 s, so a demotion that locks prevent must be refused before that.
 const REFUSAL_DEADLINE: Duration = Duration::from_millis(4500);
+
 /// The shortest deadline of a demotion. It must exceed MySQL's minimum lock timeout of one second, because the server is killed
 /// if the demotion misses its deadline.
 pub(super) const MIN_DEMOTE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +34,7 @@ impl Executor {
         }
         let started = Instant::now();
         // The demotion follows even if this fails.
-        let prepared = self.engine.prepare_stop(DEMOTE_TIMEOUT).await;
+        let prepared = self.engine.prepare_stop(self.shared.deadline(DEMOTE_TIMEOUT)).await;
         let has_proxies = !self.shared.proxies.drain(drain_budget(started.elapsed())).await.is_empty();
         self.shared.preparation.cancel();
         self.shared.demotion_prepare_time.send_replace(if has_proxies { started.elapsed() } else { Duration::ZERO });
@@ -43,13 +45,16 @@ impl Executor {
         let waits_for_locks = self.engine.kind() != EngineKind::Postgres;
         let deadline =
             if waits_for_locks { demotion_deadline(*self.shared.demotion_prepare_time.borrow()) } else { DEMOTE_TIMEOUT };
-        match self.engine.demote(deadline).await? {
+        match self.engine.demote(self.shared.deadline(deadline)).await? {
             Demoted::Fenced(position) => Ok(OpOutcome::Final { position: Some(position), stopped: false }),
             Demoted::StopIt => {
                 let host = self.shared.host();
                 let mode = self.engine.stop_mode();
-                let kill_after_ms = millis(DEMOTE_TIMEOUT);
-                host.call_supervisor(Rpc::Stop { how: mode, kill_after_ms }, DEMOTE_TIMEOUT + TIMEOUT).await?;
+                // A kill leaves no final position. In `async` mode that rolls the switchover back, so wait as for a slow server.
+                let state = self.state.borrow().clone();
+                let limit = state.settings.deadline(DEMOTE_TIMEOUT, state.sync.mode == SyncMode::Async);
+                let limit = limit.max(self.shared.deadline(DEMOTE_TIMEOUT));
+                host.call_supervisor(Rpc::Stop { how: mode, kill_after_ms: millis(limit) }, limit + self.timeout()).await?;
                 let position = self.engine.stopped_position(host).await.unwrap_or_else(|error| {
                     tracing::warn!(%error, "The final position cannot be read");
                     None
