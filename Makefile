@@ -221,6 +221,7 @@ model: ## check the protocol models more deeply than the tests do (minutes; seve
 	$(call step,data,cargo run --release --quiet --locked -p regent-model -- --part data --progress $(ARGS))
 	$(call step,data with another coordinator,cargo run --release --quiet --locked -p regent-model -- --part data --versions 2 --elections 1 --ballots 4 $(ARGS))
 	$(call step,data of two members and a witness,cargo run --release --quiet --locked -p regent-model -- --part data --members 2 --writes 2 --epochs 3 --ballots 4 --progress $(ARGS))
+	$(call step,data in strict mode,cargo run --release --quiet --locked -p regent-model -- --part data --strict --crashes 2 --versions 3 --progress $(ARGS))
 	$(call step,lease,cargo run --release --quiet --locked -p regent-model -- --part lease --crashes 0 --elections 1 --epochs 3 --shorten --progress $(ARGS))
 	$(call step,lease with crashes,cargo run --release --quiet --locked -p regent-model -- --part lease --elections 2 --progress $(ARGS))
 	$(call step,power fencing,cargo run --release --quiet --locked -p regent-model -- --part fencing --versions 5 --crashes 2 --progress $(ARGS))

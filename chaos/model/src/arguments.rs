@@ -20,6 +20,7 @@ counter-example, or too many states; 2: wrong arguments.
   --shorten              a person may shorten the lease                        lease
   --sole-voter           the cluster starts with one voter and grows           lease
   --memory               replicas acknowledge from memory, machines lose it    data
+  --strict               no Degraded mode; members are lost or need a reclone  data
   --visible              judge by what clients can see only                    data
   --states N             give up after so many states (default 100 million)
   --progress             also ask whether the cluster can become well again from everywhere
@@ -61,6 +62,7 @@ pub fn parse(args: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--shorten" => arguments.bounds.may_shorten_lease = true,
             "--sole-voter" => arguments.bounds.sole_voter = true,
             "--memory" => arguments.bounds.memory_acks = true,
+            "--strict" => arguments.bounds.strict = true,
             "--visible" => arguments.bounds.client_visible_only = true,
             "--progress" => arguments.check_liveness = true,
             "--json" => arguments.json = true,

@@ -24,6 +24,7 @@ mod orders;
 mod primary;
 mod replica;
 mod state;
+mod strict;
 
 pub use state::DataState;
 
@@ -54,6 +55,9 @@ impl Model for DataModel {
             self.order_steps(state, member, &mut steps);
             self.replica_steps(state, member, &mut steps);
             self.primary_steps(state, member, &mut steps);
+            if self.bounds.strict {
+                self.strict_steps(state, member, &mut steps);
+            }
         }
         for step in &mut steps {
             self.normalize(&mut step.next);

@@ -1,6 +1,7 @@
 //! Model of two members with power fencing (docs/development/fencing-protocol.md).
 //!
-//! The model has no time, so a member may suspect its peer at any moment. That covers cut links, pauses and every fencing delay.
+//! The model has no time, so a member may suspect its peer at any moment. That covers cut links, stalls and every fencing delay.
+//! A fence device reports a suspended host as off.
 //! It assumes that the lease and the sync set work as long as the two Raft logs do not fork.
 
 mod raft;
@@ -27,12 +28,14 @@ pub struct FencingState {
 #[derive(Clone, Copy, Debug, Hash)]
 struct Host {
     is_on: bool,
+    /// The host counts as off, but keeps its memory.
+    is_suspended: bool,
     /// The Raft log in memory, on disk, and as far as the member knows it to be committed.
     log: Log,
     flushed: Log,
     applied: Log,
-    /// The log's term when the member learned that its peer has not taken over.
-    armed_in: Option<u8>,
+    /// The member has learned that its peer has not taken over.
+    is_armed: bool,
     phase: Phase,
     has_all_writes: bool,
     /// A power-off command is on its way to this host. It outlives its sender.
@@ -104,10 +107,11 @@ impl Model for FencingModel {
         let log = Log { term: 0, index: 0, voters: Voters::Both, primary: 0, degraded: false };
         let host = Host {
             is_on: true,
+            is_suspended: false,
             log,
             flushed: log,
             applied: log,
-            armed_in: Some(0),
+            is_armed: true,
             phase: Phase::Watching,
             has_all_writes: true,
             off_pending: false,
@@ -120,6 +124,7 @@ impl Model for FencingModel {
         for me in 0..2 {
             let mut actions = Actions { state, me, steps: &mut steps };
             self.power_steps(&mut actions);
+            self.suspension_steps(&mut actions);
             if state.hosts[me].is_on {
                 raft::replication_steps(&mut actions);
                 self.proposal_steps(&mut actions);
@@ -152,8 +157,15 @@ impl Model for FencingModel {
 
     fn describe(&self, state: &FencingState) -> String {
         let describe = |me: u8| {
-            let Host { is_on, log, armed_in, phase, .. } = state.hosts[usize::from(me)];
-            format!("{} {}, {phase:?}, armed in {armed_in:?}, {log:?}", member_letter(me), if is_on { "on" } else { "off" })
+            let Host { is_on, is_suspended, log, is_armed, phase, .. } = state.hosts[usize::from(me)];
+            let power = if is_suspended {
+                "suspended"
+            } else if is_on {
+                "on"
+            } else {
+                "off"
+            };
+            format!("{} {power}, {phase:?}, armed: {is_armed}, {log:?}", member_letter(me))
         };
         [0, 1].map(describe).join("; ")
     }

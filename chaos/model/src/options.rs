@@ -26,6 +26,8 @@ pub struct Bounds {
     pub nofailover: u8,
     /// Whether replicas acknowledge writes before they are on disk. A power failure can lose such writes.
     pub memory_acks: bool,
+    /// Whether commits never stop waiting for replicas. A member may then be lost for good, and replicas may need a reclone.
+    pub strict: bool,
     /// Check only what clients can observe: lost writes and two writers. Gives longer counterexamples.
     pub client_visible_only: bool,
 }
@@ -47,6 +49,7 @@ impl Bounds {
             sole_voter: false,
             nofailover: 0,
             memory_acks: false,
+            strict: false,
             client_visible_only: false,
         }
     }

@@ -123,6 +123,14 @@ safeguards! {
     RecheckAfterReboot "forgetful-hold-the-floor" Data [memory_acks = true];
     /// A freeze for an older epoch does not prevent promoting the current primary again.
     OldEpochFreezeIgnored "old-freeze-is-void" Data [crashes = 0, epochs = 3, ballots = 4, sync_versions = 1];
+    /// In `strict` mode, a replica can join the sync set while no member of the set acknowledges.
+    JoinsWithoutAck "joins-without-ack" Data [strict = true, epochs = 1];
+    /// A restarted agent commits a proposal of its own before it calls an eviction off.
+    BarrierBeforeReadmission "barrier-before-readmission" Data [strict = true];
+    /// In `strict` mode, a replica that cannot leave the sync set is recloned inside it.
+    ReclonesInsideSet "reclones-inside-set" Data [strict = true, crashes = 2, epochs = 1];
+    /// A replica that is recloned inside the sync set reports its writes as lost.
+    RecloneReportsLoss "reclone-reports-loss" Data [strict = true];
     /// Clocks drift apart by less than the lease's safety margin.
     ClocksWithinMargin "clocks-within-margin" Lease [crashes = 0];
     /// A lease is granted only after a majority has confirmed the leader.
@@ -167,8 +175,10 @@ safeguards! {
     ArmingNeedsCurrentLog "arming-needs-current-log" Fencing [client_visible_only = true];
     /// The answer of a peer that is fencing does not count.
     FencerArmsNobody "fencer-arms-nobody" Fencing [client_visible_only = true];
-    /// A restarted agent may fence only if its Raft log still has the term in which its peer answered.
-    ArmingNamesTerm "arming-names-term" Fencing [client_visible_only = true];
+    /// A restarted agent may not fence until its peer has answered.
+    RestartDisarms "restart-disarms" Fencing [client_visible_only = true];
+    /// A member that was suspended may not fence or take over until its peer has answered.
+    PauseDisarms "pause-disarms" Fencing [client_visible_only = true];
     /// A takeover checks again that the member has not begun to give up its vote.
     TakeoverRechecksVoters "takeover-rechecks-voters" Fencing [client_visible_only = true];
     /// A replica does not fence if its Raft log has a `Degraded` entry, even one that is not known to be committed.
@@ -177,19 +187,19 @@ safeguards! {
 
 /// A bit mask of the enabled safeguards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Safeguards(u64);
+pub struct Safeguards(u128);
 
 impl Safeguards {
-    pub const ALL: Self = Self(u64::MAX);
+    pub const ALL: Self = Self(u128::MAX);
 
     #[must_use]
     pub fn without(self, safeguard: Safeguard) -> Self {
-        Self(self.0 & !(1 << safeguard as u64))
+        Self(self.0 & !(1 << safeguard as u32))
     }
 
     #[must_use]
     pub fn has(self, safeguard: Safeguard) -> bool {
-        self.0 & (1 << safeguard as u64) != 0
+        self.0 & (1 << safeguard as u32) != 0
     }
 }
 

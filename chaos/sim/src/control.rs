@@ -71,11 +71,17 @@ pub enum Control {
     ArmingSurvivesBoot,
     /// A replica fences although the primary commits without it.
     DegradedReplicaFences,
+    /// A member does not notice that its host was suspended.
+    PauseNotNoticed,
+    /// A quorum round fails after `rpc_timeout_ms`, although a lease from it would still be valid.
+    LateRepliesDropped,
+    /// Members replace a Raft leader that is only slow.
+    ElectionsIgnoreDelays,
 }
 
 impl Control {
     /// The controls whose violations are frequent enough that the tests must detect them.
-    pub const DETECTED_BY_TESTS: [Self; 30] = [
+    pub const DETECTED_BY_TESTS: [Self; 33] = [
         Self::AcknowledgesOutsideTheSet,
         Self::RecordForgotten,
         Self::ReconnectsByItself,
@@ -106,6 +112,9 @@ impl Control {
         Self::PowerOffNotVerified,
         Self::ArmingSurvivesBoot,
         Self::DegradedReplicaFences,
+        Self::PauseNotNoticed,
+        Self::LateRepliesDropped,
+        Self::ElectionsIgnoreDelays,
     ];
 
     /// Whether this control weakens only the lease. An `async` cluster relies on the lease alone, so it fails soonest.

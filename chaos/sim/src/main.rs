@@ -35,6 +35,9 @@ struct Arguments {
     /// Inject only stalls that a cluster with default timings must ride through.
     #[arg(long)]
     stalls: bool,
+    /// Keep all members slow. With --stalls, the only other fault is the loss of the primary's host.
+    #[arg(long)]
+    slow: bool,
     /// Run two members with power fencing.
     #[arg(long, conflicts_with = "members")]
     power_fencing: bool,
@@ -61,6 +64,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         options.fault_duration = steps * regent_sim::clock::MS;
     }
     options.maintenance = arguments.maintenance;
+    options.slow = arguments.slow;
     options.trace = arguments.trace;
     match arguments.control {
         Some(control) => options.with_control(control),

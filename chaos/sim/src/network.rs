@@ -12,6 +12,8 @@ pub struct Network {
     pub late_percent: u64,
     /// Longest delay of a late message.
     pub max_delay: Micros,
+    /// Every message takes this much longer, give or take a quarter.
+    pub latency: Micros,
     /// Percentage of messages that are delivered twice.
     pub duplicate_percent: u64,
 }
@@ -25,6 +27,7 @@ impl Network {
             loss_percent: 0,
             late_percent: 1,
             max_delay: 300 * MS,
+            latency: 0,
             duplicate_percent: 1,
         }
     }
@@ -68,6 +71,8 @@ impl Network {
 
     /// The delay of one message.
     pub fn random_delay(&self, random: &mut Random) -> Micros {
-        if random.chance(self.late_percent) { random.in_range(MS, self.max_delay) } else { random.in_range(100, 2 * MS) }
+        let latency = if self.latency > 0 { random.in_range(self.latency * 3 / 4, self.latency * 5 / 4) } else { 0 };
+        latency
+            + if random.chance(self.late_percent) { random.in_range(MS, self.max_delay) } else { random.in_range(100, 2 * MS) }
     }
 }

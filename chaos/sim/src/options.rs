@@ -38,6 +38,8 @@ pub struct Options {
     pub old_supervisors: bool,
     /// Inject only transient stalls, which must not cause any server to be killed.
     pub stalls_only: bool,
+    /// All members stay slow. With `stalls_only`, the only other fault is the loss of the primary's host.
+    pub slow: bool,
     pub fault_duration: Micros,
     /// How long the cluster may take to become healthy after the faults.
     pub recovery_timeout: Micros,
@@ -75,6 +77,7 @@ impl Options {
             stall_tolerance_ms: if seed % 7 < 3 { 1000 } else { 0 },
             old_supervisors: seed.is_multiple_of(11),
             stalls_only: false,
+            slow: false,
             fault_duration: 15_000 * MS,
             recovery_timeout: 60_000 * MS,
             maintenance: None,
@@ -95,6 +98,12 @@ impl Options {
             fault_duration: 70_000 * MS,
             ..Self::from_seed(seed)
         }
+    }
+
+    /// A run with default timings in which all members stay slow, and the primary's host is lost in the end.
+    #[must_use]
+    pub fn with_slow_members(seed: u64) -> Self {
+        Self { slow: true, ..Self::with_stalls(seed) }
     }
 
     #[must_use]
@@ -119,8 +128,12 @@ impl Options {
             self.durability = Durability::Async;
         }
         match control {
-            Control::PowerOffNotVerified | Control::ArmingSurvivesBoot | Control::DegradedReplicaFences => {
-                self.with_power_fencing()
+            Control::PowerOffNotVerified
+            | Control::ArmingSurvivesBoot
+            | Control::DegradedReplicaFences
+            | Control::PauseNotNoticed => self.with_power_fencing(),
+            Control::LateRepliesDropped | Control::ElectionsIgnoreDelays => {
+                Self { control: self.control, trace: self.trace, ..Self::with_slow_members(self.seed) }
             }
             _ => self,
         }

@@ -11,6 +11,7 @@ mod power_fencing;
 mod probes;
 mod quorum_loss;
 mod restores;
+mod slowness;
 mod stalls;
 mod streams;
 mod suspension;
@@ -66,6 +67,8 @@ pub struct World {
     /// The member that remains after a recovery from quorum loss.
     pub survivor: Option<usize>,
     pub fencing: power_fencing::PowerFencing,
+    /// How late messages between agents are, while members stay slow.
+    slowness: Micros,
 }
 
 impl World {
@@ -94,6 +97,7 @@ impl World {
             restores: restores::RestoreState::default(),
             survivor: None,
             fencing: power_fencing::PowerFencing::default(),
+            slowness: 0,
             options,
         };
         for node in 0..count {
@@ -191,6 +195,9 @@ impl World {
     /// Delivers an input to the coordinator of `term` if it still exists. A paused agent gets it later.
     pub(crate) fn step_coordinator(&mut self, node: usize, incarnation: u64, term: u64, input: coordinator::Input) {
         let now = self.nodes[node].clock.read(self.now);
+        // A connection stays open until the news of its end arrives.
+        let is_open = |peer: &usize| self.nodes[*peer].agent.is_some() || !self.network.is_connected(node, *peer);
+        let connected = (0..self.nodes.len()).filter(is_open).map(id_of).collect();
         let paused_until = self.nodes[node].paused_until;
         let Some(agent) = self.nodes[node].agent.as_mut().filter(|agent| agent.incarnation == incarnation) else { return };
         if paused_until > self.now {
@@ -198,6 +205,7 @@ impl World {
             return;
         }
         let Some((_, coordinator)) = agent.coordinator.as_mut().filter(|(current, _)| *current == term) else { return };
+        coordinator.observe_network(connected, self.slowness > 0);
         for output in coordinator.step(now, input) {
             self.on_coordinator_output(node, incarnation, term, output);
         }

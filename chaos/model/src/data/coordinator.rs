@@ -1,7 +1,9 @@
 //! Raft commits, and actions of the coordinator (the Raft leader, which runs failovers). A *ballot* numbers each election or
 //! failover attempt. A *frozen* member has stopped receiving, so that the position it reports is final.
 
-use super::state::{BALLOTS_MAX, DataState, MEMBERS_MAX, MemberSet, NO_MEMBER, Orders, Promotion, Server, SetSync, bit};
+use super::state::{
+    BALLOTS_MAX, Condition, DataState, MEMBERS_MAX, MemberSet, NO_MEMBER, Orders, Promotion, Server, SetSync, bit,
+};
 use super::{DataModel, Steps};
 use crate::explore::{Label, Step};
 use crate::safeguard::Safeguard;
@@ -54,15 +56,15 @@ impl DataModel {
         next.coordinator.in_failover = true;
         next.orders[usize::from(next.coordinator.ballot)].freeze_epoch = state.raft.epoch;
         let label = Label::new("the coordinator begins to replace epoch {n}", 0, state.raft.epoch);
-        steps.push(Step { label, fault: false, next });
+        // Commits that wait in `strict` mode are no reason for a failover, so they must be able to return without one.
+        steps.push(Step { label, fault: self.bounds.strict && state.is_serving(), next });
     }
 
     /// The primary has renewed its lease, so the coordinator unfreezes all members under a newer ballot.
     fn cancel_failover(&self, state: &DataState, steps: &mut Steps) {
         let mut next = *state;
         let decided = state.coordinator.pending_promotion.is_none() || !self.safeguards.has(Safeguard::AwaitPendingPromotion);
-        let renews = matches!(state.members[usize::from(state.raft.primary)].server, Server::Writable { epoch, .. } if epoch == state.raft.epoch);
-        if !state.coordinator.in_failover || !decided || !renews || !self.try_advance_ballot(&mut next) {
+        if !state.coordinator.in_failover || !decided || !state.is_serving() || !self.try_advance_ballot(&mut next) {
             return;
         }
         reset_failover_attempt(&mut next);
@@ -126,7 +128,8 @@ impl DataModel {
             |id: &usize| self.safeguards.has(Safeguard::NofailoverRepliesCount) || self.bounds.nofailover & bit(*id) == 0;
         let union = counted.filter(in_union).fold(0, |union, id| union | history_of(id));
         let min_position = if self.safeguards.has(Safeguard::MinPositionRequired) { state.raft.min_position } else { 0 };
-        self.bounds.nofailover & bit(member) == 0 && (union | min_position) & !history == 0
+        let is_healthy = state.members[member].condition == Condition::Healthy;
+        is_healthy && self.bounds.nofailover & bit(member) == 0 && (union | min_position) & !history == 0
     }
 
     /// Proposes the current primary again. No replica has to report its position. The primary's lease must have ended, and its

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::state::{DataState, History, MemberSet, Server};
+use super::state::{Condition, DataState, History, MemberSet, Server};
 use crate::explore::member_letter;
 use crate::options::Bounds;
 
@@ -15,6 +15,9 @@ pub(super) fn describe(state: &DataState, bounds: &Bounds) -> String {
         }
         if member.lost_writes {
             line.push_str(" (has forgotten)");
+        }
+        if member.condition != Condition::Healthy {
+            let _ = write!(line, " ({:?})", member.condition);
         }
         line.push_str("; ");
     }

@@ -36,7 +36,7 @@ fn one_writer(model: &DataModel, state: &DataState) -> bool {
     let databases = model.bounds.database_count();
     let can_ack = |member: &usize| match state.members[*member].server {
         Server::Writable { commits_wait: false, .. } => true,
-        Server::Writable { commits_wait: true, .. } => (0..databases).any(|other| state.acknowledges(other, *member)),
+        Server::Writable { commits_wait: true, .. } => state.gets_acks(*member),
         _ => false,
     };
     (0..databases).filter(can_ack).count() <= 1
@@ -55,19 +55,20 @@ fn freeze_is_honored(model: &DataModel, state: &DataState) -> bool {
 fn only_sync_set_acknowledges(model: &DataModel, state: &DataState) -> bool {
     let raft = &state.raft;
     let primary = usize::from(raft.primary);
-    let is_serving = matches!(state.members[primary].server, Server::Writable { epoch, .. } if epoch == raft.epoch);
     let acks_outside_set = |member: &usize| raft.sync_set & bit(*member) == 0 && state.acknowledges(*member, primary);
-    !is_serving || !raft.is_synchronous || !(0..model.bounds.database_count()).any(|member| acks_outside_set(&member))
+    !state.is_serving() || !raft.is_synchronous || !(0..model.bounds.database_count()).any(|member| acks_outside_set(&member))
 }
 
 /// Whether the current primary is writable, or the exploration's bounds on epochs and failover attempts allow no further
-/// failover.
+/// failover. In `strict` mode a replica must also acknowledge, unless the bounds allow no further change.
 pub(super) fn is_recovered(model: &DataModel, state: &DataState) -> bool {
     let raft = &state.raft;
-    let primary = &state.members[usize::from(raft.primary)];
-    let is_serving = matches!(primary.server, Server::Writable { epoch, .. } if epoch == raft.epoch);
+    if model.bounds.strict && state.is_serving() && !state.coordinator.in_failover {
+        let at_bound = raft.sync_version >= model.bounds.sync_versions || state.coordinator.ballot >= model.bounds.ballots;
+        return state.gets_acks(usize::from(raft.primary)) || at_bound;
+    }
     let at_bound = raft.epoch >= model.bounds.epochs || state.coordinator.ballot >= model.bounds.ballots;
-    is_serving || at_bound
+    state.is_serving() || at_bound
 }
 
 impl DataModel {

@@ -31,6 +31,7 @@ impl DataModel {
             self.enable_sync_rule(state, member, epoch, commits_wait, steps);
             self.propose_sync(state, member, epoch, commits_wait, steps);
             self.repropose_degraded(state, member, epoch, steps);
+            self.unblock_commits(state, member, epoch, steps);
         }
     }
 
@@ -63,6 +64,7 @@ impl DataModel {
     fn degrade(&self, state: &DataState, member: usize, epoch: u8, steps: &mut Steps) {
         let current = &state.members[member];
         if !state.raft.is_synchronous
+            || self.bounds.strict
             || !matches!(current.sync_step, SyncStep::Idle | SyncStep::AgentRestarted)
             || current.server == (Server::Writable { epoch, commits_wait: false })
         {
@@ -129,7 +131,8 @@ impl DataModel {
         let current = &state.members[member];
         for other in self.other_members(member).filter(|other| current.excluded_replicas & bit(*other) != 0) {
             let in_set = state.raft.sync_set & bit(other) != 0;
-            if current.sync_step == SyncStep::Idle && (in_set || has_left_sync_set(state, other)) {
+            let is_idle = current.sync_step == SyncStep::Idle || !self.safeguards.has(Safeguard::BarrierBeforeReadmission);
+            if is_idle && (in_set || has_left_sync_set(state, other)) {
                 let mut next = *state;
                 next.members[member].excluded_replicas &= !bit(other);
                 steps.push(Step { label: Label::new("{m} lets {o} in again", member, other as u8), fault: false, next });
@@ -179,11 +182,14 @@ impl DataModel {
 
     /// Reads the minimum promotion position and proposes the sync set. The sync rule is in effect, so every later write waits for
     /// a replica. On real MySQL, the agent also makes a test write and waits for a replica to acknowledge it. The model omits
-    /// that write, because it would hide a wrong minimum promotion position.
+    /// that write, because it would hide a wrong minimum promotion position. In `strict` mode it still needs a replica that could
+    /// acknowledge it.
     fn propose_sync(&self, state: &DataState, member: usize, epoch: u8, commits_wait: bool, steps: &mut Steps) {
         let current = &state.members[member];
         let (raft, history) = (&state.raft, current.history);
-        if !commits_wait || current.sync_step == SyncStep::ReleaseCommits {
+        let confirms = |other: usize| state.acknowledges(other, member) && state.members[other].history == history;
+        let is_confirmed = !self.bounds.strict || self.other_members(member).any(confirms);
+        if !commits_wait || current.sync_step == SyncStep::ReleaseCommits || !is_confirmed {
             return;
         }
         let min_position = if let SyncStep::EarlyPosition(early) = current.sync_step { early } else { history };
@@ -214,6 +220,27 @@ impl DataModel {
                     next,
                 });
             }
+        }
+    }
+
+    /// In `strict` mode, while no replica acknowledges: proposes the set with all attached replicas, and keeps the minimum promotion
+    /// position.
+    fn unblock_commits(&self, state: &DataState, member: usize, epoch: u8, steps: &mut Steps) {
+        let attached = self.other_members(member).filter(|other| state.is_attached(*other, member));
+        let set = attached.fold(state.raft.sync_set, |set, other| set | bit(other));
+        let is_needed = set != state.raft.sync_set || state.members[member].sync_step == SyncStep::AgentRestarted;
+        let is_blocked = self.bounds.strict && !state.gets_acks(member);
+        let mut next = *state;
+        if is_needed
+            && is_blocked
+            && self.safeguards.has(Safeguard::JoinsWithoutAck)
+            && propose(&mut next, self.sync_proposal(state, member, epoch, true, set, None, false))
+        {
+            steps.push(Step {
+                label: Label::new("{m} proposes a set without an acknowledgement", member, 0),
+                fault: false,
+                next,
+            });
         }
     }
 

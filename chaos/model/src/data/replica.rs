@@ -1,6 +1,6 @@
 //! Actions that need no command from the coordinator: replication, rewind, reclone, crash and start.
 
-use super::state::{DataState, DurableRecord, Server, SyncStep, SyncView, bit, common_prefix, is_prefix};
+use super::state::{Condition, DataState, DurableRecord, Server, SyncStep, SyncView, bit, common_prefix, is_prefix};
 use super::{DataModel, Steps, orders};
 use crate::explore::{Label, Step};
 use crate::safeguard::Safeguard;
@@ -91,7 +91,7 @@ impl DataModel {
     /// Starts a stopped server. Every server starts read-only and detached from replication.
     fn start_server(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
-        if current.server != Server::Down {
+        if current.server != Server::Down || current.condition == Condition::Lost {
             return;
         }
         let mut next = *state;
@@ -129,13 +129,9 @@ impl DataModel {
         for kept in kept {
             let mut next = *state;
             next.crashes += 1;
-            let updated = &mut next.members[member];
-            orders::fence(updated);
-            (updated.history, updated.lost_writes) = (kept, true);
-            for change in next.proposals.iter_mut().flatten() {
-                change.covered_members &= !bit(member);
-            }
-            next.raft.covered_members &= !bit(member);
+            orders::fence(&mut next.members[member]);
+            next.members[member].history = kept;
+            report_loss(&mut next, member);
             steps.push(Step { label: Label::new("the machine of {m} loses its memory", member, 0), fault: true, next });
         }
     }
@@ -170,8 +166,17 @@ impl DataModel {
     }
 }
 
+/// No position that was read before now covers the loss.
+pub(super) fn report_loss(state: &mut DataState, member: usize) {
+    state.members[member].lost_writes = true;
+    for change in state.proposals.iter_mut().flatten() {
+        change.covered_members &= !bit(member);
+    }
+    state.raft.covered_members &= !bit(member);
+}
+
 /// The upstream of `member`, if it is writable in the newest epoch that `member` knows.
-fn serving_primary(state: &DataState, member: usize) -> Option<usize> {
+pub(super) fn serving_primary(state: &DataState, member: usize) -> Option<usize> {
     let current = &state.members[member];
     let Server::Following { primary, .. } = current.server else { return None };
     let is_serving = matches!(state.members[usize::from(primary)].server, Server::Writable { epoch, .. } if epoch == current.record.newest_epoch);

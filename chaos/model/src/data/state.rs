@@ -122,6 +122,7 @@ pub struct Member {
     pub flushed_writes: History,
     /// A reboot may have lost writes that this member acknowledged.
     pub lost_writes: bool,
+    pub condition: Condition,
     pub server: Server,
     pub record: DurableRecord,
     pub sync_view: SyncView,
@@ -131,6 +132,17 @@ pub struct Member {
     pub excluded_replicas: MemberSet,
     /// The upstream that the server reconnects to at startup. Only set if the safeguard `ServersStartDetached` is disabled.
     pub last_upstream: Option<u8>,
+}
+
+/// Changes only with [`Bounds::strict`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Condition {
+    #[default]
+    Healthy,
+    /// It cannot replicate or be promoted.
+    NeedsReclone,
+    /// Its server never starts again.
+    Lost,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -235,12 +247,25 @@ impl DataState {
         acked.fold(0, |all, write| all | 1 << write)
     }
 
+    /// Whether the current primary is writable.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        matches!(self.members[usize::from(self.raft.primary)].server, Server::Writable { epoch, .. } if epoch == self.raft.epoch)
+    }
+
+    /// Whether any replica acknowledges the writes of `primary`.
+    #[must_use]
+    pub fn gets_acks(&self, primary: usize) -> bool {
+        (0..MEMBERS_MAX).any(|replica| self.acknowledges(replica, primary))
+    }
+
     /// Whether `replica` is receiving from the writable server `primary`.
     #[must_use]
     pub fn is_attached(&self, replica: usize, primary: usize) -> bool {
         let writable = matches!(self.members[primary].server, Server::Writable { .. });
         let follows = matches!(self.members[replica].server, Server::Following { primary: id, .. } if usize::from(id) == primary);
         let locked_out = self.members[primary].excluded_replicas & bit(replica) != 0;
+        let follows = follows && self.members[replica].condition == Condition::Healthy;
         writable && follows && !locked_out && is_prefix(self.members[replica].history, self.members[primary].history)
     }
 

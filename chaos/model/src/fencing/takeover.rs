@@ -1,4 +1,4 @@
-//! Power, arming, fencing and the takeover.
+//! Power, suspension, arming, fencing and the takeover.
 
 use super::{Actions, FencingModel, Host, Log, Phase, Voters};
 use crate::Safeguard;
@@ -8,8 +8,8 @@ impl FencingModel {
         let (host, _) = actions.hosts();
         let power_off = |host: &mut Host| {
             restart_agent(host);
-            host.is_on = false;
-            host.armed_in.take_if(|_| self.safeguards.has(Safeguard::BootDisarms));
+            (host.is_on, host.is_suspended) = (false, false);
+            host.is_armed &= !self.safeguards.has(Safeguard::BootDisarms);
         };
         if host.off_pending {
             actions.add("the fence device switches {m} off", |host, _| {
@@ -17,22 +17,46 @@ impl FencingModel {
                 host.off_pending = false;
             });
         }
-        if !host.is_on {
+        if !host.is_on && !host.is_suspended {
             actions.add("{m} boots", |host, _| host.is_on = true);
-        } else if actions.state.crashes < self.bounds.crashes {
+        } else if host.is_on && actions.state.crashes < self.bounds.crashes {
             let step = actions.add("{m} loses power", |host, _| power_off(host));
             (step.fault, step.next.crashes) = (true, step.next.crashes + 1);
-            let step = actions.add("the agent of {m} restarts", |host, _| restart_agent(host));
+            let step = actions.add("the agent of {m} restarts", |host, _| {
+                restart_agent(host);
+                host.is_armed &= !self.safeguards.has(Safeguard::RestartDisarms);
+            });
             (step.fault, step.next.crashes) = (true, step.next.crashes + 1);
         }
+    }
+
+    pub(super) fn suspension_steps(&self, actions: &mut Actions<'_>) {
+        let (host, _) = actions.hosts();
+        if host.is_on && actions.state.crashes < self.bounds.crashes {
+            let step = actions.add("{m} is suspended", |host, _| (host.is_on, host.is_suspended) = (false, true));
+            (step.fault, step.next.crashes) = (true, step.next.crashes + 1);
+        }
+        if !host.is_suspended {
+            return;
+        }
+        if host.off_pending {
+            actions.add("the fence agent finds {m} off already", |host, _| host.off_pending = false);
+        }
+        actions.add("{m} resumes", |host, _| {
+            (host.is_on, host.is_suspended) = (true, false);
+            if self.safeguards.has(Safeguard::PauseDisarms) {
+                host.is_armed = false;
+                host.phase = if host.phase == Phase::PoweringOff { Phase::Watching } else { host.phase };
+            }
+        });
     }
 
     pub(super) fn arming_step(&self, actions: &mut Actions<'_>) {
         let (host, peer) = actions.hosts();
         let is_current = host.log.term == peer.log.term || !self.safeguards.has(Safeguard::ArmingNeedsCurrentLog);
         let is_idle = peer.phase == Phase::Watching || !self.safeguards.has(Safeguard::FencerArmsNobody);
-        if host.armed_in.is_none() && peer.is_on && is_current && is_idle {
-            actions.add("a heartbeat reply arms {m}", |host, _| host.armed_in = Some(host.log.term));
+        if !host.is_armed && peer.is_on && is_current && is_idle {
+            actions.add("a heartbeat reply arms {m}", |host, _| host.is_armed = true);
         }
     }
 
@@ -63,10 +87,8 @@ impl FencingModel {
     }
 
     fn may_fence(&self, me: usize, host: &Host) -> bool {
-        let is_armed =
-            host.armed_in.is_some_and(|term| host.log.term >= term || !self.safeguards.has(Safeguard::ArmingNamesTerm));
         let known = if self.safeguards.has(Safeguard::UnappliedEntriesCount) { host.log } else { host.applied };
-        is_armed && (known.primary == me || !known.degraded)
+        host.is_armed && (known.primary == me || !known.degraded)
     }
 }
 

@@ -108,7 +108,13 @@ controls! {
     fencing_after_a_boot_splits_the_cluster: BootDisarms => BOTH_CONTINUE;
     arming_with_an_old_raft_log_splits_the_cluster: ArmingNeedsCurrentLog => BOTH_CONTINUE;
     arming_during_the_peers_takeover_splits_the_cluster: FencerArmsNobody => BOTH_CONTINUE;
-    arming_that_outlives_unflushed_entries_splits_the_cluster: ArmingNamesTerm => BOTH_CONTINUE;
+    arming_that_outlives_unflushed_entries_splits_the_cluster: RestartDisarms => BOTH_CONTINUE;
+    fencing_after_a_suspension_splits_the_cluster: PauseDisarms => BOTH_CONTINUE;
     takeover_after_giving_up_the_vote_splits_the_cluster: TakeoverRechecksVoters => BOTH_CONTINUE;
     ignoring_unapplied_entries_lets_a_stale_replica_fence: UnappliedEntriesCount => STALE_FENCER;
+    // 13: `strict` mode, in which commits cannot stop waiting.
+    joining_only_with_an_ack_blocks_two_healthy_members: JoinsWithoutAck => STUCK;
+    readmission_by_a_restarted_agent_allows_ack_outside_sync_set: BarrierBeforeReadmission => ACK_OUTSIDE_SET;
+    recloning_only_outside_the_sync_set_blocks_commits: ReclonesInsideSet => STUCK;
+    unreported_reclone_inside_the_sync_set_loses_a_write: RecloneReportsLoss => LOST_WRITE;
 }

@@ -37,6 +37,13 @@ fn data_that_were_acknowledged_from_memory_survive_a_power_cut_and_a_failover() 
 }
 
 #[test]
+fn two_healthy_members_of_three_can_commit_in_strict_mode() {
+    for (epochs, crashes) in [(2, 1), (1, 3)] {
+        assert!(assert_invariants_hold(Part::Data, Bounds { strict: true, epochs, crashes, ..Bounds::small() }).states > 10_000);
+    }
+}
+
+#[test]
 fn a_change_of_leader_leaves_one_writer() {
     let bounds = Bounds { crashes: 0, elections: 1, ..Bounds::small() };
     assert!(assert_invariants_hold(Part::Lease, bounds).states > 10_000);

@@ -19,8 +19,8 @@ pub fn unhealthy_reason(world: &World) -> Option<String> {
     if world.is_restoring() {
         return Some("the restore has not ended".to_owned());
     }
-    if state.settings.durability == Durability::Strict || world.survivor.is_some() {
-        return None; // Writes may wait for a sole replica that needs a reclone, which an operator must decide.
+    if world.survivor.is_some() {
+        return None;
     }
     let now = |node: usize| world.nodes[node].clock.read(world.now);
     for (index, node) in world.nodes.iter().enumerate().filter(|(_, node)| !node.witness) {

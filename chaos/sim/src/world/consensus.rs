@@ -31,7 +31,7 @@ impl World {
 
     /// One node finds the leader, learns newer terms, catches up, or starts an election.
     fn raft_step(&mut self, node: usize) {
-        let reaches = |other: &usize| self.nodes[*other].is_agent_running(self.now) && self.network.is_connected(node, *other);
+        let reaches = |other: &usize| self.answers_in_time(*other) && self.network.is_connected(node, *other);
         let reachable: Vec<usize> = (0..self.nodes.len()).filter(reaches).collect();
         let newest = reachable.iter().map(|other| self.nodes[*other].term_seen).max().unwrap_or(0);
         self.nodes[node].term_seen = self.nodes[node].term_seen.max(newest);
@@ -55,7 +55,9 @@ impl World {
             if self.nodes[node].applied_index + 1 < self.raft.states.len() && self.random.chance(10) {
                 self.apply_committed(node);
             }
-        } else if self.now.saturating_sub(self.nodes[node].leader_heard_at) > self.nodes[node].election_timeout {
+        } else if self.now.saturating_sub(self.nodes[node].leader_heard_at)
+            > self.nodes[node].election_timeout + 2 * self.tolerated_delay()
+        {
             self.nodes[node].election_timeout = self.random.in_range(100, 200) * MS;
             self.nodes[node].leader_heard_at = self.now;
             self.start_election(node, false);
@@ -71,8 +73,8 @@ impl World {
         }
     }
 
-    fn has_majority(&self, node: usize) -> bool {
-        let reaches = |other: &usize| self.nodes[*other].is_agent_running(self.now) && self.network.is_connected(node, *other);
+    pub(super) fn has_majority(&self, node: usize) -> bool {
+        let reaches = |other: &usize| self.answers_in_time(*other) && self.network.is_connected(node, *other);
         self.nodes[node].is_agent_running(self.now) && (0..self.nodes.len()).filter(reaches).count() >= self.quorum_size(node)
     }
 
@@ -97,7 +99,7 @@ impl World {
         let grants_vote = |other: &usize| {
             let voter = &self.nodes[*other];
             let willing = *other == node || forced || self.now.saturating_sub(voter.leader_heard_at) >= lease;
-            willing && voter.is_agent_running(self.now) && self.network.is_connected(node, *other)
+            willing && self.answers_in_time(*other) && self.network.is_connected(node, *other)
         };
         let voters: Vec<usize> = (0..self.nodes.len()).filter(grants_vote).collect();
         if voters.len() < self.quorum_size(node) {
@@ -128,7 +130,7 @@ impl World {
     }
 
     fn become_leader(&mut self, node: usize, incarnation: u64, term: u64) {
-        let alive = self.nodes[node].is_agent_running(self.now) && self.nodes[node].incarnation == incarnation;
+        let alive = self.answers_in_time(node) && self.nodes[node].incarnation == incarnation;
         if self.raft.term != term || !alive {
             return;
         }
@@ -165,7 +167,9 @@ impl World {
         let created = state.created.is_some();
         if let Some(agent) = &mut self.nodes[node].agent {
             agent.pending_renewals.clear();
-            agent.coordinator = Some((term, Coordinator::new(id_of(node), term, state, elected_at)));
+            let mut coordinator = Coordinator::new(id_of(node), term, state, elected_at);
+            coordinator.inherit_silence(agent.member.primary_silence(elected_at));
+            agent.coordinator = Some((term, coordinator));
         }
         self.coverage.hit("new coordinators");
         self.log(node, "raft", || format!("coordinates in term {term}"));
@@ -208,7 +212,7 @@ impl World {
         let slow_percent = if self.has_control(Control::VersionIgnored) { 60 } else { 10 };
         let slow = !self.faults_off && self.random.chance(slow_percent);
         let delay = if slow { self.random.in_range(20, 600) * MS } else { self.random.in_range(MS, 5 * MS) };
-        self.schedule(delay, move |world| world.try_commit(term, id));
+        self.schedule(delay + self.slowness, move |world| world.try_commit(term, id));
     }
 
     fn try_commit(&mut self, term: u64, id: u64) {

@@ -13,6 +13,7 @@ use crate::control::Control;
 use crate::node::ReplyTo;
 
 const PROPOSE_TIMEOUT: u64 = 2000 * MS;
+const BROKEN_CONNECTION_TIMEOUT: u64 = 3000 * MS;
 
 impl World {
     pub(super) fn on_coordinator_output(&mut self, node: usize, incarnation: u64, term: u64, output: Output) {
@@ -72,7 +73,25 @@ impl World {
             self.schedule(MS, move |world| world.step_coordinator(node, incarnation, term, input));
             return;
         }
-        self.send(node, to, move |world| world.receive_order(to, reply_to, order.clone()));
+        let delivered = Rc::new(Cell::new(!matches!(order, Order::Demote { .. })));
+        let (flag, ballot) = (Rc::clone(&delivered), order.ballot());
+        self.send(node, to, move |world| {
+            flag.set(true);
+            world.receive_order(to, reply_to, order.clone());
+        });
+        // Other orders are repeated anyway.
+        if !delivered.get() {
+            self.schedule(BROKEN_CONNECTION_TIMEOUT, move |world| {
+                if !delivered.get() {
+                    world.step_coordinator(
+                        node,
+                        incarnation,
+                        term,
+                        Input::Answered { from: super::id_of(to), ballot, answer: None },
+                    );
+                }
+            });
+        }
     }
 
     /// Asks all peers whether `term` is still the newest. A majority confirms the leader.
@@ -100,7 +119,9 @@ impl World {
                 });
             });
         }
-        let timeout = self.raft.newest_state().settings.rpc_timeout_ms * MS;
+        let settings = &self.raft.newest_state().settings;
+        let timeout =
+            if self.has_control(Control::LateRepliesDropped) { settings.rpc_timeout_ms } else { settings.lease_ms } * MS;
         self.schedule(timeout, move |world| {
             if !replied.replace(true) {
                 world.step_coordinator(node, incarnation, term, Input::ReadDone { id, ok: false });

@@ -14,7 +14,12 @@ use crate::options::Maintenance;
 
 impl World {
     pub fn inject_faults(&mut self, until: Micros) {
-        if self.options.stalls_only {
+        if self.options.slow {
+            self.slow_down(until);
+        }
+        if self.options.stalls_only && self.options.slow {
+            return self.watch_slow_cluster(until);
+        } else if self.options.stalls_only {
             return self.stall_repeatedly(until);
         }
         self.faults_off = false;
@@ -88,6 +93,7 @@ impl World {
                 (0..self.nodes.len()).for_each(|node| self.crash_machine(node, duration));
             }
             10 => self.crash_machine(node, duration),
+            11 if self.options.power_fencing && self.random.chance(70) => self.suspend_host(node, duration),
             11 => self.pause_machine(node, duration),
             12 => {
                 self.nodes[node].disk_slowdown = self.random.in_range(5, 200);
@@ -166,6 +172,13 @@ impl World {
 
     /// Pauses the agent, supervisor and server, and sometimes `CLOCK_MONOTONIC_RAW`. The supervisor resumes before the server.
     pub(super) fn pause_machine(&mut self, node: usize, duration: Micros) {
+        self.pause_processes(node, duration);
+        if self.random.chance(50) {
+            self.schedule(duration, move |world| world.nodes[node].clock.suspended_time += duration);
+        }
+    }
+
+    pub(super) fn pause_processes(&mut self, node: usize, duration: Micros) {
         let machine = &mut self.nodes[node];
         let until = machine.paused_until.max(machine.supervisor_paused_until).max(self.now + duration);
         machine.paused_until = until;
@@ -175,9 +188,6 @@ impl World {
         }
         let incarnation = machine.incarnation;
         self.schedule(duration, move |world| world.step_member(node, incarnation, Input::AgentResumed));
-        if self.random.chance(50) {
-            self.schedule(duration, move |world| world.nodes[node].clock.suspended_time += duration);
-        }
     }
 
     /// An operator requests a switchover, a settings change, or that a member leaves.

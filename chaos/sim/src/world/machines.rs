@@ -21,7 +21,7 @@ impl World {
         {
             return;
         }
-        let nonce = self.new_supervisor_nonce(node);
+        let nonce = Nonce(self.random.next_u64());
         self.nodes[node].supervisor = Some(Supervisor {
             nonce,
             armed_lease: None,

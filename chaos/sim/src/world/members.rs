@@ -110,7 +110,10 @@ impl World {
         self.step_coordinator(leader, incarnation, term, input);
     }
 
-    pub(super) fn send_renew_reply(&mut self, leader: usize, token: u64, reply: RenewReply) {
+    pub(super) fn send_renew_reply(&mut self, leader: usize, token: u64, mut reply: RenewReply) {
+        if let RenewReply::Noted { quorum_age_ms, .. } = &mut reply {
+            *quorum_age_ms = self.has_majority(leader).then_some(0);
+        }
         let Some(agent) = &mut self.nodes[leader].agent else { return };
         let Some((to, incarnation)) = agent.pending_renewals.remove(&token) else { return };
         self.send(leader, to, move |world| {
@@ -158,7 +161,7 @@ impl World {
 
     pub(super) fn receive_order(&mut self, node: usize, reply_to: ReplyTo, mut order: Order) {
         let ignores_ballot = self.has_control(Control::BallotIgnored);
-        let Some(agent) = &mut self.nodes[node].agent else { return };
+        let Some(agent) = &mut self.nodes[node].agent else { return self.send_answer(node, reply_to, None) };
         let newest = agent.member.record().ballot;
         if ignores_ballot
             && let Order::Freeze { ballot, .. } | Order::Follow { ballot, .. } | Order::Promote { ballot, .. } = &mut order
@@ -189,8 +192,13 @@ impl World {
             _ => {}
         }
         self.log(node, "answer", || format!("{answer:?}"));
+        self.send_answer(node, reply_to, Some(answer));
+    }
+
+    /// Without an `answer`, the coordinator learns that its connection was refused.
+    fn send_answer(&mut self, node: usize, reply_to: ReplyTo, answer: Option<Answer>) {
         self.send(node, reply_to.node, move |world| {
-            let input = coordinator::Input::Answered { from: member, ballot: reply_to.ballot, answer: Some(answer.clone()) };
+            let input = coordinator::Input::Answered { from: id_of(node), ballot: reply_to.ballot, answer: answer.clone() };
             world.step_coordinator(reply_to.node, reply_to.incarnation, reply_to.term, input);
         });
     }

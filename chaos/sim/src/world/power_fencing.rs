@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
+use regent_core::coordinator;
 use regent_core::membership::{Roster, Step};
-use regent_core::power_fencing::{Arming, Fencer, Input, Observation, Output, Power, VoteStep, Voters};
+use regent_core::power_fencing::{Fencer, Input, Observation, Output, Power, VoteStep, Voters};
 use regent_core::state::SyncMode;
-use regent_core::{Nonce, coordinator};
 
 use super::{World, id_of};
 use crate::Control;
@@ -26,12 +26,14 @@ pub struct PowerFencing {
 #[derive(Default)]
 struct Host {
     is_off: bool,
+    /// Fence devices report a suspended host as off.
+    suspended_until: Micros,
+    /// The suspended time that [`Control::PauseNotNoticed`] hides from the fencer.
+    hidden_time: Micros,
     fencer: Fencer,
-    saved: Option<Arming>,
     /// The membership in this member's Raft log: its term, and the sole voter if there is one.
     membership: (u64, Option<usize>),
     running_power_off: Option<u64>,
-    first_supervisor: Option<Nonce>,
 }
 
 impl World {
@@ -41,18 +43,27 @@ impl World {
 
     pub(super) fn start_fencer(&mut self, node: usize, incarnation: u64) {
         let host = &mut self.fencing.hosts[node];
-        host.fencer = Fencer::new(id_of(1 - node), vec!["bmc".to_owned()], DELAY, host.saved);
+        host.fencer = Fencer::new(id_of(1 - node), vec!["bmc".to_owned()], DELAY, None);
         host.running_power_off = None;
+        if self.has_control(Control::ArmingSurvivesBoot) {
+            self.arm_without_a_reply(node);
+        }
         self.fencer_loop(node, incarnation);
     }
 
-    pub(super) fn new_supervisor_nonce(&mut self, node: usize) -> Nonce {
-        let nonce = Nonce(self.random.next_u64());
-        if self.has_control(Control::ArmingSurvivesBoot) {
-            *self.fencing.hosts[node].first_supervisor.get_or_insert(nonce)
-        } else {
-            nonce
-        }
+    fn arm_without_a_reply(&mut self, node: usize) {
+        let Some(own) = self.observe(node) else { return };
+        let fencer = &mut self.fencing.hosts[node].fencer;
+        fencer.step(&own, Input::Reply(fencer.heartbeat(&own))).into_iter().for_each(|output| {
+            self.on_fencer_output(node, self.nodes[node].incarnation, output);
+        });
+    }
+
+    pub(super) fn suspend_host(&mut self, node: usize, duration: Micros) {
+        self.coverage.hit("hosts suspended");
+        self.fencing.hosts[node].suspended_until = self.now + duration;
+        self.fencing.hosts[node].hidden_time += if self.has_control(Control::PauseNotNoticed) { duration } else { 0 };
+        self.pause_machine(node, duration);
     }
 
     pub(super) fn break_fence_devices(&mut self, duration: Micros) {
@@ -86,7 +97,8 @@ impl World {
             std::sync::Arc::make_mut(&mut state).sync.mode = SyncMode::Sync;
         }
         let voters = Voters::new(term, vec![voter_ids(sole_voter)]);
-        Some(Observation::new(machine.clock.read(self.now), &machine.agent.as_ref()?.member, &state, voters, Duration::ZERO))
+        let now = machine.clock.read(self.now.saturating_sub(self.fencing.hosts[node].hidden_time));
+        Some(Observation::new(now, &machine.agent.as_ref()?.member, &state, voters, Duration::ZERO))
     }
 
     /// Runs `job` when the agent is not paused, unless it has exited.
@@ -113,10 +125,9 @@ impl World {
             Output::Send(request) => self.send(node, peer, move |world| {
                 let Some(own) = world.observe(peer).filter(|_| world.nodes[peer].is_agent_running(world.now)) else { return };
                 world.step_fencer(peer, world.nodes[peer].incarnation, Input::Request(request.clone()));
-                let reply = world.fencing.hosts[peer].fencer.heartbeat(&own);
+                let reply = world.fencing.hosts[peer].fencer.heartbeat(&own).answering(&request);
                 world.send(peer, node, move |world| world.step_fencer(node, incarnation, Input::Reply(reply.clone())));
             }),
-            Output::Save(arming) => self.fencing.hosts[node].saved = Some(arming),
             Output::Check { id, .. } => self.schedule(200 * MS, move |world| world.answer_status(node, incarnation, id)),
             Output::PowerOff { id, .. } => self.run_fence_agent(node, incarnation, id),
             Output::CancelPowerOff => self.fencing.hosts[node].running_power_off = None,
@@ -130,7 +141,8 @@ impl World {
 
     fn answer_status(&mut self, node: usize, incarnation: u64, id: u64) {
         let is_faked = self.has_control(Control::PowerOffNotVerified) && self.fencing.hosts[node].running_power_off == Some(id);
-        let power = if self.is_powered_off(1 - node) || is_faked { Power::Off } else { Power::On };
+        let is_suspended = self.now < self.fencing.hosts[1 - node].suspended_until;
+        let power = if self.is_powered_off(1 - node) || is_suspended || is_faked { Power::Off } else { Power::On };
         let result = if self.now < self.fencing.devices_down_until { Err("no answer".to_owned()) } else { Ok(power) };
         self.step_fencer(node, incarnation, Input::DeviceAnswered { id, result });
     }
@@ -146,6 +158,7 @@ impl World {
         let latency = self.random.in_range(10, if self.faults_off { 500 } else { 1500 }) * MS;
         self.schedule(200 * MS, move |world| {
             let is_sent = world.is_current_agent(node, incarnation) && world.fencing.hosts[node].running_power_off == Some(id);
+            let is_sent = is_sent && world.now >= world.fencing.hosts[1 - node].suspended_until;
             if is_sent && world.now >= world.fencing.devices_down_until && !world.has_control(Control::PowerOffNotVerified) {
                 world.schedule(latency, move |world| world.power_off(1 - node));
             }

@@ -65,4 +65,7 @@ controls! {
     unverified_power_off_lets_both_members_continue: PowerOffNotVerified => "one_side_continues";
     fencing_after_a_boot_is_detected: ArmingSurvivesBoot => "one_side_continues" | "stale_member_never_fences";
     fencing_by_a_degraded_replica_is_detected: DegradedReplicaFences => "stale_member_never_fences";
+    fencing_after_a_suspension_is_detected: PauseNotNoticed => "one_side_continues" | "stale_member_never_fences";
+    dropping_late_replies_stops_a_slow_cluster: LateRepliesDropped => "slow_is_not_dead";
+    replacing_every_slow_raft_leader_stops_a_slow_cluster: ElectionsIgnoreDelays => "slow_is_not_dead";
 }

@@ -118,3 +118,18 @@ fn stalls_kill_servers_if_stall_tolerance_or_suspension_is_unavailable() {
     assert!((1..=20).any(|seed| server_exits_in_stalls(seed, 0, false) > 0));
     assert!((1..=20).any(|seed| server_exits_in_stalls(seed, 5000, true) > 0));
 }
+
+#[test]
+fn slow_members_keep_their_primary_and_replace_a_lost_one() {
+    for seed in 1..=100 {
+        assert_eq!(run(Options::with_slow_members(seed)).violation, None, "regent-sim --stalls --slow --trace --seed {seed}");
+    }
+}
+
+#[test]
+fn slow_members_keep_every_invariant_under_faults() {
+    for seed in 1..=200 {
+        let report = run(Options { slow: true, ..Options::from_seed(seed) });
+        assert_eq!(report.violation, None, "regent-sim --slow --trace --seed {seed}");
+    }
+}
