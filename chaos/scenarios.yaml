@@ -86,6 +86,21 @@ rows:
     needs: [root]
     seconds: 300
     run: chaos/transient/run.sh $ENGINE test_permanent.py -s
+  - name: transient/slow
+    needs: [root]
+    seconds: 420
+    # CI shortens each slowness to stay within its budget. An unoptimised agent needs five times the CPU.
+    run: >-
+      [ "${BUILD:-}" != dev ] || export SLOW_SECONDS=30 SLOWNESS='round_trip:400 frozen:400 neighbours:10 flush:300';
+      chaos/transient/run.sh $ENGINE test_slow.py -s
+  - name: transient/hostile
+    needs: [root]
+    seconds: 300
+    run: chaos/transient/run.sh $ENGINE test_hostile.py -s
+  - name: transient/strict
+    needs: [root]
+    seconds: 120
+    run: chaos/transient/run.sh $ENGINE test_strict.py -s
   - name: busy-machine
     needs: [root, micromamba]
     seconds: 240

@@ -56,6 +56,7 @@ class Session:
         self.client, self.statements, self.pause = client, statements, pause
         self.answers: list[tuple[str, float]] = []
         self.connections = 0
+        self.connected_at = 0.0
         self._stop = threading.Event()
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -86,6 +87,7 @@ class Session:
             subprocess.Popen(self.client(), stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, bufsize=0) as process,
         ):
             self._process = process
+            self.connected_at = time.monotonic()
             self.connections += 1
             assert process.stdin and process.stdout
             while not self._stop.wait(self.pause):

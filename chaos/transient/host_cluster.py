@@ -11,11 +11,11 @@ from typing import Any
 from client import Client
 from cluster import PROGRAMS, SECRET
 from commands import run, wait_for
-from hosts import Host, enter_private_network
+from hosts import SERVER, Host, enter_private_network
 from machine import ENGINE, POSTGRES, USER, Install, directory
 from workload import Writer
 
-SERVER, ROUTER = 5000, 6001
+ROUTER = 6001
 DIGEST = "md5({})" if POSTGRES else "left(sha2({}, 256), 32)"
 _first_rows = itertools.count(1, 1_000_000)
 
@@ -47,7 +47,7 @@ class HostCluster:
             "cluster": "shop",
             "engine": ENGINE,
             "member": {"id": host.number, "name": host.name},
-            "directory": host.home / "agent",
+            "directory": host.agent_directory,
             "listen": {"host": host.address, "peer": 7001, "api": 8008, "read_write": ROUTER},
             "members": [entry(member) for member in self.hosts],
             "database": {
@@ -130,7 +130,11 @@ class HostCluster:
 
 @contextmanager
 def started(
-    members: int, parameters: dict[str, str] | None = None, volume_size: str = "4g", product: type[HostCluster] = HostCluster
+    members: int,
+    parameters: dict[str, str] | None = None,
+    volume_size: str = "4g",
+    product: type[HostCluster] = HostCluster,
+    host: type[Host] = Host,
 ) -> Iterator[HostCluster]:
     # It may download the server, which the private network cannot.
     install, home = Install(), directory()
@@ -138,7 +142,7 @@ def started(
     with ExitStack() as stack:
         hosts = []
         for number in range(1, members + 1):
-            hosts.append(Host(home, number, volume_size))
+            hosts.append(host(home, number, volume_size))
             stack.callback(hosts[-1].remove)
         cluster = product(install, home, hosts, parameters or {})
         cluster.start()

@@ -4,14 +4,14 @@ import ctypes
 import os
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from commands import run, wait_for
 from machine import USER, directory
 
-CLIENT = "10.77.0.254"
+CLIENT, SERVER = "10.77.0.254", 5000
 _CLONE_NEWNET = 0x40000000
 _CONTROLLERS = ("cpu", "cpuacct", "freezer", "blkio", "memory")
 
@@ -21,27 +21,42 @@ def enter_private_network() -> None:
     if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET) != 0:
         raise OSError(ctypes.get_errno(), "cannot create a network namespace")
     run("mount", "--mkdir", "-t", "tmpfs", "none", "/run/netns")
-    _ip("link set lo up", "link add wire up type bridge", f"address add {CLIENT}/24 dev wire")
+    ip("link set lo up", "link add wire up type bridge", f"address add {CLIENT}/24 dev wire")
 
 
-def _ip(*commands: str, namespace: str = "") -> None:
+def ip(*commands: str, namespace: str = "") -> None:
     run("ip", *(["-netns", namespace] if namespace else []), "-batch", "-", stdin="\n".join(commands))
+
+
+def _is_regent(pid: int) -> bool:
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/exe").resolve(strict=True).name == "regent"
+    return False
+
+
+def _signal(pids: Iterable[int], number: int) -> None:
+    for pid in pids:
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
 
 
 class Host:
     def __init__(self, parent: Path, number: int, volume_size: str = "4g") -> None:
         self.number, self.name, self.address = number, f"m{number}", f"10.77.0.{number}"
         self.home = directory(parent, self.name)
-        self.volume = directory(self.home, "db")
+        self.volume, self.agent_directory = directory(self.home, "db"), self.home / "agent"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.commands: dict[str, list[str | Path]] = {}
         self.groups = {kind: Path(f"/sys/fs/cgroup/{kind}/regent-{parent.name}-{number}") for kind in _CONTROLLERS}
         for group in self.groups.values():
             # Some machines mount cpu and cpuacct together.
             group.mkdir(exist_ok=True)
-        _ip(f"netns add {self.name}", f"link add v{number} up master wire type veth peer name eth0 netns {self.name}")
-        _ip(f"address add {self.address}/24 dev eth0", "link set eth0 up", "link set lo up", namespace=self.name)
-        run("mkfs.ext4", "-q", "-E", f"root_owner={USER}:{USER}", self.home / "image", volume_size)
+        ip(f"netns add {self.name}", f"link add v{number} up master wire type veth peer name eth0 netns {self.name}")
+        ip(f"address add {self.address}/24 dev eth0", "link set eth0 up", "link set lo up", namespace=self.name)
+        self._make_volume(volume_size)
+
+    def _make_volume(self, size: str) -> None:
+        run("mkfs.ext4", "-q", "-E", f"root_owner={USER}:{USER}", self.home / "image", size)
         run("mount", "-o", "loop,discard", self.home / "image", self.volume)
 
     def start(self, name: str) -> None:
@@ -57,9 +72,7 @@ class Host:
 
     def kill_all(self) -> None:
         def none_is_left() -> bool:
-            for pid in (pids := self._pids()):
-                with suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
+            _signal(pids := self._pids(), signal.SIGKILL)
             return not pids
 
         wait_for("the host's processes to end", none_is_left, 60, pause=0.05)
@@ -111,6 +124,22 @@ class Host:
             yield
 
     @contextmanager
+    def no_replication(self) -> Iterator[None]:
+        """The host cannot connect to other members' servers."""
+        with self._filter("accept", f"oif eth0 tcp dport {SERVER} drop"):
+            yield
+
+    @contextmanager
+    def server_stopped(self) -> Iterator[None]:
+        """The server's processes get SIGSTOP, so they hang and write nothing more into the log."""
+        pids = {pid for pid in self._pids() if not _is_regent(pid)}
+        try:
+            _signal(pids, signal.SIGSTOP)
+            yield
+        finally:
+            _signal(pids & set(self._pids()), signal.SIGCONT)
+
+    @contextmanager
     def disk(self) -> Iterator[None]:
         run("fsfreeze", "--freeze", self.volume)
         try:
@@ -145,6 +174,15 @@ class Host:
         """Like `crash`, for any product."""
         self.kill_all()
         yield
+        for name in self.commands:
+            self.start(name)
+
+    @contextmanager
+    def lost(self) -> Iterator[None]:
+        """The host is gone without closing a connection. Its processes start again afterwards."""
+        with self._filter("iif eth0 drop", "oif eth0 drop"):
+            self.kill_all()
+            yield
         for name in self.commands:
             self.start(name)
 
@@ -195,4 +233,4 @@ class Host:
         return ["nsenter", f"--net=/run/netns/{self.name}"]
 
     def _pids(self) -> list[int]:
-        return [int(pid) for pid in (self.groups["cpu"] / "cgroup.procs").read_text().split()]
+        return [int(pid) for pid in (self.groups["freezer"] / "cgroup.procs").read_text().split()]

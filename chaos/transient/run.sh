@@ -8,4 +8,5 @@ here=$(cd "$(dirname "$0")" && pwd)
 # shellcheck source=/dev/null
 . "$here/../verdict.sh"
 [ -d /sys/fs/cgroup/freezer ] || skip 'the hosts are paused and throttled through cgroup v1'
+"$here/../prepare.sh" "$here/packages.txt"
 PYTHONPATH=$here/../data REGENT_SUITE=$here exec "$here/../data/run.sh" "$@"

@@ -1,0 +1,130 @@
+"""Hosts that can stay slow: behind a long link, running only part of the time, beside busy neighbours, or on a slow disk."""
+
+import fcntl
+import os
+import random
+import select
+import socket
+import struct
+import subprocess
+import time
+from collections import deque
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from commands import run
+from hosts import CLIENT, Host, ip
+from machine import SEED, USER, directory
+from workload import repeating
+
+_TUNSETIFF, _IFF_TAP, _IFF_NO_PI = 0x400454CA, 0x0002, 0x1000
+_ETHERTYPE, _IP_DESTINATION = slice(12, 14), slice(30, 34)
+# So large that other work on the machine hardly changes the agents' part of their core.
+_CORE_SHARES = 100_000
+
+
+class SlowHost(Host):
+    def _make_volume(self, size: str) -> None:
+        """The volume holds the agent's directory too. Without a journal, one fsync is one flush."""
+        image = self.home / "image"
+        run("mkfs.ext4", "-q", "-O", "^has_journal", "-E", f"root_owner={USER}:{USER}", image, size)
+        (self.home / "image.delay").write_text("0")
+        run("/usr/bin/python3", Path(__file__).with_name("slow_flush.py"), image, directory(self.home, "disk"))
+        run("mount", "-o", "loop", self.home / "disk/image", self.volume)
+        self.agent_directory = self.volume / "agent"
+
+    def remove(self) -> None:
+        super().remove()
+        run("umount", "--lazy", self.home / "disk")
+
+    @contextmanager
+    def flush(self, milliseconds: float) -> Iterator[None]:
+        (self.home / "image.delay").write_text(str(milliseconds / 1000))
+        try:
+            yield
+        finally:
+            (self.home / "image.delay").write_text("0")
+
+    @contextmanager
+    def frozen(self, milliseconds: float) -> Iterator[None]:
+        """All processes run for 100 ms, and then stop for this long."""
+
+        def freeze() -> None:
+            with self._limit("freezer", "state", "FROZEN", "THAWED"):
+                time.sleep(milliseconds / 1000)
+
+        # The hosts drift against each other, so that their turns meet in every order.
+        with repeating(freeze, lambda: 0.1 - 0.004 * self.number):
+            yield
+
+    @contextmanager
+    def neighbours(self, percent: float) -> Iterator[None]:
+        """The agents of three hosts share one core with busy loops, which leave each agent this part of it."""
+        core, agent = str(max(os.sched_getaffinity(0))), self.processes["agent"].pid
+        share = int(_CORE_SHARES * percent / 100)
+        with subprocess.Popen(["taskset", "--cpu-list", core, "sh", "-c", "while :; do :; done"]) as neighbour, ExitStack() as undo:
+            undo.callback(neighbour.kill)
+            undo.enter_context(self._weighted(neighbour.pid, _CORE_SHARES // 3 - share, core))
+            undo.enter_context(self._weighted(agent, share, core))
+            yield
+
+    @contextmanager
+    def _weighted(self, pid: int, shares: int, core: str) -> Iterator[None]:
+        group = self.groups["cpu"].with_name(f"{self.groups['cpu'].name}-{pid}")
+        group.mkdir()
+        try:
+            (group / "cpu.shares").write_text(str(shares))
+            (group / "cgroup.procs").write_text(str(pid))
+            run("taskset", "--all-tasks", "--pid", "--cpu-list", core, str(pid))
+            yield
+        finally:
+            for left in (group / "cgroup.procs").read_text().split():
+                (self.groups["cpu"] / "cgroup.procs").write_text(left)
+                run("taskset", "--all-tasks", "--pid", "--cpu-list", ",".join(map(str, os.sched_getaffinity(0))), left)
+            group.rmdir()
+
+    @contextmanager
+    def round_trip(self, milliseconds: float) -> Iterator[None]:
+        """Delays what the host sends to other members by half of this, give or take a quarter. It needs no netem."""
+        cable, bridge = f"v{self.number}", f"near{self.number}"
+        with ExitStack() as undo:
+            ip(f"link add {bridge} up type bridge")
+            undo.callback(ip, f"link set {cable} master wire", f"link delete {bridge}")
+            near, far = (undo.enter_context(_tap(f"{master}-{self.number}", master)) for master in (bridge, "wire"))
+            undo.enter_context(repeating(_DelayLine(near, far, milliseconds / 2000, SEED + self.number).forward, lambda: 0))
+            ip(f"link set {cable} master {bridge}")
+            yield
+
+
+@contextmanager
+def _tap(name: str, bridge: str) -> Iterator[int]:
+    with open("/dev/net/tun", "r+b", buffering=0) as device:
+        fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH", name.encode(), _IFF_TAP | _IFF_NO_PI))
+        ip(f"link set {name} master {bridge} up")
+        yield device.fileno()
+
+
+class _DelayLine:
+    """Passes frames between two taps, and keeps their order."""
+
+    def __init__(self, near: int, far: int, seconds: float, seed: int) -> None:
+        self.near, self.far, self.seconds, self.random = near, far, seconds, random.Random(seed)
+        self.queue: deque[tuple[float, bytes]] = deque()
+
+    def forward(self) -> None:
+        wait = max(0, self.queue[0][0] - time.monotonic()) if self.queue else 0.1
+        for tap in select.select([self.near, self.far], [], [], wait)[0]:
+            frame = os.read(tap, 65536)
+            if tap == self.near and frame[_ETHERTYPE] == b"\x08\x00" and frame[_IP_DESTINATION] != socket.inet_aton(CLIENT):
+                self.queue.append((time.monotonic() + self.seconds * self.random.uniform(0.75, 1.25), frame))
+            else:
+                self._send(self.far if tap == self.near else self.near, frame)
+        while self.queue and self.queue[0][0] <= time.monotonic():
+            self._send(self.far, self.queue.popleft()[1])
+
+    @staticmethod
+    def _send(tap: int, frame: bytes) -> None:
+        # A link may lose a frame.
+        with suppress(BlockingIOError):
+            os.write(tap, frame)
