@@ -65,11 +65,18 @@ impl Heartbeat {
     }
 }
 
-/// Unused. A restarted agent is never armed, because its host may have been suspended while it was down.
+/// The proof that an agent was armed. One that restarts within the stall tolerance accepts an operator's confirmation with it, but
+/// does not fence by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arming {
+    /// If the same supervisor process still runs, the host has not been off.
     supervisor: Nonce,
+    /// The term of the membership entry on which both members agreed.
     term: u64,
+}
+
+impl Arming {
+    const VOID: Self = Self { supervisor: Nonce(0), term: u64::MAX };
 }
 
 /// A host's power state, as a fence device reports it.
@@ -103,7 +110,7 @@ pub enum Input {
 #[non_exhaustive]
 pub enum Output {
     Send(Heartbeat),
-    /// Never emitted.
+    /// Store this with the current time. It is repeated while it holds.
     Save(Arming),
     /// Ask a device for the peer's power state.
     Check {
@@ -142,6 +149,9 @@ pub struct Fencer {
     /// The peer has not taken over, and cannot do so while this agent keeps running.
     is_armed: bool,
     disarmings: u64,
+    /// What the previous agent saved, until this one is paused.
+    inherited: Option<Arming>,
+    saved_at: Option<Duration>,
     /// How often the peer's agent has restarted since the last Raft quorum.
     peer_restarts: u32,
     /// How long this agent has been running, without its own stalls. All other times here are readings of it, so a host that was
@@ -157,10 +167,10 @@ pub struct Fencer {
 }
 
 impl Fencer {
-    /// `delay` is the primary's head start when both members try to fence.
+    /// `delay` is the primary's head start when both members try to fence. `inherited` must be younger than the stall tolerance.
     #[must_use]
-    pub fn new(peer: MemberId, device_names: Vec<String>, delay: Duration, _unused: Option<Arming>) -> Self {
-        Self { peer, devices: device_names.into_iter().map(Device::new).collect(), delay, ..Self::default() }
+    pub fn new(peer: MemberId, device_names: Vec<String>, delay: Duration, inherited: Option<Arming>) -> Self {
+        Self { peer, devices: device_names.into_iter().map(Device::new).collect(), delay, inherited, ..Self::default() }
     }
 
     #[must_use]
@@ -190,6 +200,7 @@ impl Fencer {
             // This member could not take over, and the peer's disk may be on the same storage.
             self.end_suspicion();
         }
+        self.save_arming(own);
         self.check_devices(own);
         self.power_off_when_due(own);
         std::mem::take(&mut self.outputs)
@@ -267,7 +278,8 @@ impl Fencer {
     }
 
     fn disarm(&mut self) {
-        (self.is_armed, self.disarmings) = (false, self.disarmings + 1);
+        (self.is_armed, self.inherited, self.disarmings) = (false, None, self.disarmings + 1);
+        self.outputs.push(Output::Save(Arming::VOID));
         self.cancel_power_off();
     }
 
@@ -279,7 +291,10 @@ impl Fencer {
     }
 
     fn on_heartbeat(&mut self, own: &Observation, heartbeat: Heartbeat) {
-        if heartbeat.voters.sole_voter() == Some(self.peer) && heartbeat.voters.term > own.voters.term {
+        if heartbeat.voters.sole_voter() == Some(self.peer)
+            && heartbeat.voters.term > own.voters.term
+            && self.may_be_confirmed(own)
+        {
             // This member was paused without noticing.
             self.disarm();
         }
@@ -298,6 +313,21 @@ impl Fencer {
         }
         self.cancel_power_off();
         self.heard_at = self.uptime;
+    }
+
+    /// Whether this agent or its predecessor was armed, and has not been paused since.
+    fn may_be_confirmed(&self, own: &Observation) -> bool {
+        // An agent crash can lose the Raft entries on which the arming was based, so compare the term.
+        let is_valid = |saved: Arming| Some(saved.supervisor) == own.supervisor && saved.term <= own.voters.term;
+        self.is_armed || self.inherited.is_some_and(is_valid)
+    }
+
+    fn save_arming(&mut self, own: &Observation) {
+        let is_due = self.saved_at.is_none_or(|at| self.uptime - at >= PAUSE_THRESHOLD);
+        if let Some(supervisor) = own.supervisor.filter(|_| is_due && self.may_be_confirmed(own)) {
+            self.saved_at = Some(self.uptime);
+            self.outputs.push(Output::Save(Arming { supervisor, term: own.voters.term }));
+        }
     }
 
     /// Checks all devices at once, so that an unreachable one does not delay its fallback.

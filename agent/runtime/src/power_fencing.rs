@@ -2,12 +2,14 @@
 
 pub(crate) mod api;
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant, SystemTime};
 
 use regent_consensus::CallError;
 use regent_core::MemberId;
-use regent_core::power_fencing::{FencingStatus, Heartbeat, Input, Power, VoteGoal};
+use regent_core::power_fencing::{Arming, FencingStatus, Heartbeat, Input, Power, VoteGoal};
 use regent_node::fencing::{FenceDevice, FenceRun};
 use serde::Deserialize as _;
 use serde_json::json;
@@ -18,6 +20,8 @@ use crate::event_loop::{Event, FencingEvent};
 use crate::operations::peer::Request;
 use crate::shared::Shared;
 
+const ARMING_FILE: &str = "fencing.json";
+
 /// What the event loop tells other tasks about power fencing.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Published {
@@ -25,6 +29,30 @@ pub(crate) struct Published {
     pub(crate) vote_goal: Option<VoteGoal>,
     pub(crate) may_take_over: bool,
     pub(crate) status: FencingStatus,
+}
+
+/// The saved arming, and when it last held. Without the file, the agent merely waits for its peer.
+pub(crate) fn load_arming(directory: &Path) -> Option<(Arming, SystemTime)> {
+    let file = regent_sys::fs::open(directory.join(ARMING_FILE)).ok()?;
+    Some((serde_json::from_reader(&file).ok()?, file.metadata().ok()?.modified().ok()?))
+}
+
+/// An unchanged arming gets only a new time, which needs no flush.
+pub(crate) fn save_arming(directory: &Path, arming: Arming, at: SystemTime) {
+    let path = directory.join(ARMING_FILE);
+    let saved = if load_arming(directory).is_some_and(|(before, _)| before == arming) {
+        regent_sys::fs::open(path).and_then(|file| file.set_modified(at))
+    } else {
+        serde_json::to_vec(&arming).map_err(io::Error::from).and_then(|text| regent_sys::file::write_private(&path, text))
+    };
+    if let Err(error) = saved {
+        tracing::debug!(%error, "Cannot write {ARMING_FILE}");
+    }
+}
+
+/// An older arming is void, because the host may have been suspended while no agent ran.
+pub(crate) fn recent_arming((arming, at): (Arming, SystemTime), max_age: Duration) -> Option<Arming> {
+    at.elapsed().is_ok_and(|age| age < max_age).then_some(arming)
 }
 
 async fn report(shared: &Shared, input: Input) {

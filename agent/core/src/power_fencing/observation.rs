@@ -7,13 +7,14 @@ use crate::coordinator::SERVER_ALIVE_MARGIN;
 use crate::member::Member;
 use crate::message::{Report, Role, ServerStatus};
 use crate::state::SyncMode;
-use crate::{Clocks, ClusterState, MemberId};
+use crate::{Clocks, ClusterState, MemberId, Nonce};
 
 #[derive(Clone, Debug)]
 pub struct Observation {
     pub(super) now: Clocks,
     pub(super) me: MemberId,
     pub(super) voters: Voters,
+    pub(super) supervisor: Option<Nonce>,
     /// 0 if unknown.
     pub(super) wall_ms: u64,
     /// Identifies this run of the agent.
@@ -46,6 +47,7 @@ impl Observation {
             now,
             me,
             voters,
+            supervisor: member.supervisor(),
             wall_ms: 0,
             run: member.config.incarnation,
             has_quorum: true,

@@ -117,7 +117,7 @@ impl Fencer {
             (Some(message), _) => message,
             (_, Err(obstacle)) => Reason::TakeoverUnsafe
                 .tag(format!("{peer} is unreachable, but {me} does not fence it: {obstacle}. Start {peer}. Or {confirm}")),
-            _ if has_device || self.silence() <= own.timeout(self.silence()) => {
+            _ if self.is_armed && (has_device || self.silence() <= own.timeout(self.silence())) => {
                 return (FencingState::Fencing, format!("{peer} is unreachable: {me} will fence it unless it answers"));
             }
             _ => Reason::FencingFailed
@@ -129,7 +129,7 @@ impl Fencer {
     /// Set if the peer may have committed Raft entries, and acknowledged writes, without this member.
     fn stale_log_message(&self, own: &Observation) -> Option<String> {
         let (me, peer) = (own.me, self.peer);
-        (!self.is_armed || !self.needs_peer(own)).then(|| {
+        (!self.may_be_confirmed(own) || !self.needs_peer(own)).then(|| {
             Reason::TakeoverUnsafe.tag(format!(
                 "{me} waits for {peer}, which may have continued alone: start {peer}. Only if it is permanently lost, run \
                  `regentctl recover {me}`"

@@ -19,6 +19,7 @@ impl Host {
             now: Clocks::default(),
             me: ME,
             voters: Voters::new(3, vec![[ME, PEER].into()]),
+            supervisor: Some(Nonce(1)),
             wall_ms: 0,
             run: 1,
             has_quorum: true,
@@ -108,6 +109,19 @@ fn member_that_may_have_been_paused_fences_only_after_a_reply_to_a_later_request
         assert!(Reason::TakeoverUnsafe.is_in(&host.fencer.confirm(&host.own).unwrap_err()));
         host.step(Input::Reply(host.reply()));
         assert_eq!(host.fences_after(), Some(TIMEOUT_MS));
+    }
+}
+
+#[test]
+fn restarted_agent_never_fences_and_accepts_a_confirmation_only_on_the_same_boot_and_log() {
+    for (supervisor, term, is_accepted) in [(1, 3, true), (2, 3, false), (1, 2, false)] {
+        let mut host = Host::booted();
+        host.fencer.inherited = Some(Arming { supervisor: Nonce(1), term: 3 });
+        (host.own.supervisor, host.own.voters.term) = (Some(Nonce(supervisor)), term);
+        host.power = [Ok(Power::Off), Ok(Power::Off)];
+        assert_eq!(host.fences_after(), None);
+        assert_eq!(host.fencer.status(&host.own).state, FencingState::Blocked);
+        assert_eq!(host.fencer.confirm(&host.own).is_ok(), is_accepted);
     }
 }
 

@@ -1,16 +1,17 @@
 //! Drives the fencing decisions of a two-member cluster ([`regent_core::power_fencing`]), and carries them out.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use prometheus::{IntGauge, Registry};
-use regent_core::power_fencing::{Fencer, FencingState, FencingStatus, Heartbeat, Input, Observation, Output};
+use regent_core::power_fencing::{Arming, Fencer, FencingState, FencingStatus, Heartbeat, Input, Observation, Output};
 use regent_core::{MemberId, coordinator};
 use regent_node::clock;
 use regent_node::config::Config;
 use regent_node::external::split_address;
 use regent_node::fencing::{FenceDevice, FencingFile};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::Runtime;
@@ -35,6 +36,8 @@ pub(crate) struct PowerFencing {
     /// `None` unless the cluster has two members.
     fencer: Option<Fencer>,
     devices: Vec<FenceDevice>,
+    inherited: Option<(Arming, SystemTime)>,
+    saving: Option<JoinHandle<()>>,
     /// Ends all fence agents. `power_off` is its child.
     running: CancellationToken,
     power_off: CancellationToken,
@@ -55,6 +58,8 @@ impl PowerFencing {
                 .unwrap_or_default(),
             fencer: None,
             devices: Vec::new(),
+            inherited: tasks::load_arming(&config.directory),
+            saving: None,
             running: CancellationToken::new(),
             power_off: CancellationToken::new(),
             exit_wanted_at: None,
@@ -128,7 +133,8 @@ impl Runtime {
             let host = peer.and_then(|(_, info)| split_address(&info.peer_address).ok()).unwrap_or_default().0;
             fencing.devices = fencing.file.devices(&host).to_vec();
             let names = fencing.devices.iter().map(FenceDevice::name).collect();
-            fencing.fencer = peer.map(|(id, _)| Fencer::new(*id, names, fencing.file.delay(), None));
+            let inherited = fencing.inherited.and_then(|saved| tasks::recent_arming(saved, state.settings.patience()));
+            fencing.fencer = peer.map(|(id, _)| Fencer::new(*id, names, fencing.file.delay(), inherited));
         }
         let now = clock::now();
         let own = Observation::new(now, &self.member, &state, voters, consensus.disk_wait());
@@ -140,6 +146,12 @@ impl Runtime {
         let shared = Arc::clone(&self.shared);
         match output {
             Output::Send(heartbeat) => drop(spawn(tasks::send_heartbeat(shared, peer, heartbeat))),
+            // While the disk hangs, the file only ages.
+            Output::Save(_) if fencing.saving.as_ref().is_some_and(|task| !task.is_finished()) => {}
+            Output::Save(arming) => {
+                let at = SystemTime::now();
+                fencing.saving = Some(tokio::task::spawn_blocking(move || tasks::save_arming(&shared.agent_dir, arming, at)));
+            }
             Output::Check { id, device } => {
                 spawn(tasks::check(shared, id, fencing.devices[device].clone(), fencing.running.clone()));
             }

@@ -128,6 +128,8 @@ impl World {
                 let reply = world.fencing.hosts[peer].fencer.heartbeat(&own).answering(&request);
                 world.send(peer, node, move |world| world.step_fencer(node, incarnation, Input::Reply(reply.clone())));
             }),
+            // Only an operator's confirmation needs it.
+            Output::Save(_) => {}
             Output::Check { id, .. } => self.schedule(200 * MS, move |world| world.answer_status(node, incarnation, id)),
             Output::PowerOff { id, .. } => self.run_fence_agent(node, incarnation, id),
             Output::CancelPowerOff => self.fencing.hosts[node].running_power_off = None,

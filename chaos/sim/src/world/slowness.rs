@@ -41,11 +41,12 @@ impl World {
         if self.slowness == 0 {
             return;
         }
+        // Two simulated servers connect only while both run, so the turns must keep shifting.
+        let pause = self.random.in_range(self.slowness / 2, self.slowness);
         if self.nodes[node].paused_until <= self.now {
-            self.pause_processes(node, self.slowness);
+            self.pause_processes(node, pause);
         }
-        let turn = self.random.in_range(TURN * 9 / 10, TURN * 11 / 10);
-        self.schedule(self.slowness + turn, move |world| world.run_in_turns(node));
+        self.schedule(pause + TURN, move |world| world.run_in_turns(node));
     }
 
     pub(super) fn watch_slow_cluster(&mut self, until: Micros) {
