@@ -32,8 +32,11 @@ impl Replacement {
 
 impl Coordinator {
     /// Estimates the data loss: the former primary's reported writes that `candidate` lacks, plus its probable writes since that
-    /// report.
+    /// report. A final position needs no estimate.
     fn estimated_loss(&self, now: Clocks, candidate: &Position) -> u64 {
+        if let Some(last) = self.replacement.as_ref().and_then(|replacement| replacement.final_position.as_ref()) {
+            return candidate.missing_from(last).unwrap_or(0);
+        }
         let Some((reported_at, position)) = self.timed_primary_position() else { return 0 };
         let known = candidate.missing_from(position).unwrap_or(0);
         let former = self.replacement.as_ref().and_then(|replacement| self.reports.get(&replacement.former_primary));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use regent_core::coordinator::{Coordinator, Input, Output};
 use regent_core::message::{Answer, FrozenAnswer, Order, Receiver, Role};
 use regent_core::settings::Durability;
-use regent_core::state::{Applied, Command, PromotionReason, SyncMode};
+use regent_core::state::{Applied, Command, PromotionDecision, PromotionReason, SyncMode};
 use regent_core::{ClusterState, Epoch, MemberId, Position, Settings};
 
 use super::support::{A, B, C, clock_at, frozen_answer, position, renew, serving_cluster};
@@ -38,7 +38,7 @@ impl Case {
     fn reports(&self, ms: u64, is_vacated: bool) -> Vec<Input> {
         let report = |member| {
             let mut renew = renew(member, false);
-            renew.report.position = Some(position(if member == B { 7 } else { 9 }));
+            renew.report.position = Some(position(if member == B || ms == 0 { 7 } else { 9 }));
             if member != A {
                 renew.report.receiver = Some(Receiver { connected: self.demotion.is_some(), silent_ms: 0, receives: false });
             } else if is_vacated {
@@ -67,8 +67,8 @@ impl Case {
         }
     }
 
-    /// The time of the promotion, the member and the reason.
-    fn promotion(&self) -> (u64, MemberId, PromotionReason) {
+    /// The promotion, and its time.
+    fn promotion(&self) -> (u64, PromotionDecision) {
         let mut state = self.state.clone();
         let mut coordinator = Coordinator::new(B, 5, Arc::new(state.clone()), clock_at(0));
         coordinator.inherit_silence(self.inherited_silence);
@@ -85,7 +85,7 @@ impl Case {
                     }
                     Output::Propose { proposal, .. } => {
                         if let Command::Appoint(decision) = *proposal {
-                            return (ms, decision.member, decision.reason);
+                            return (ms, decision);
                         }
                         state.apply(*proposal);
                         (0, Input::State(Arc::new(state.clone())))
@@ -102,25 +102,31 @@ impl Case {
 #[test]
 fn failover_that_may_lose_writes_waits_for_the_replica_that_is_ahead() {
     for case in [Case::new(Durability::Async), Case::new(Durability::Async).with_request(true)] {
-        assert_eq!(Case { c_answers_after_ms: 12_000, ..case }.promotion().1, C);
+        assert_eq!(Case { c_answers_after_ms: 12_000, ..case }.promotion().1.member, C);
     }
 }
 
 #[test]
 fn replica_that_reports_but_never_answers_does_not_block_an_async_failover() {
-    assert_eq!(Case { c_answers_after_ms: 100_000, ..Case::new(Durability::Async) }.promotion().1, B);
+    assert_eq!(Case { c_answers_after_ms: 100_000, ..Case::new(Durability::Async) }.promotion().1.member, B);
 }
 
 #[test]
 fn slow_demotion_stays_a_switchover() {
     let case = Case { demotion: Some((12_000, Some(position(9)))), ..Case::new(Durability::Sync).with_request(false) };
-    let (ms, member, reason) = case.promotion();
-    assert_eq!((ms > 12_000, member, reason), (true, C, PromotionReason::Switchover));
+    let (ms, decision) = case.promotion();
+    assert_eq!((ms > 12_000, decision.member, decision.reason), (true, C, PromotionReason::Switchover));
+}
+
+#[test]
+fn async_switchover_reports_no_loss() {
+    let case = Case { demotion: Some((100, Some(position(9)))), ..Case::new(Durability::Async).with_request(false) };
+    assert_eq!(case.promotion().1.lost, 0);
 }
 
 #[test]
 fn async_switchover_without_a_final_position_keeps_the_old_primary() {
-    assert_eq!(Case { demotion: Some((100, None)), ..Case::new(Durability::Async).with_request(false) }.promotion().1, A);
+    assert_eq!(Case { demotion: Some((100, None)), ..Case::new(Durability::Async).with_request(false) }.promotion().1.member, A);
 }
 
 #[test]
