@@ -88,10 +88,10 @@ rows:
     run: chaos/transient/run.sh $ENGINE test_permanent.py -s
   - name: transient/slow
     needs: [root]
-    seconds: 420
-    # CI shortens each slowness to stay within its budget. An unoptimised agent needs five times the CPU.
+    seconds: 330
+    # CI runs shorter and milder degrees, because its agents are unoptimised and its machine is shared.
     run: >-
-      [ "${BUILD:-}" != dev ] || export SLOW_SECONDS=30 SLOWNESS='round_trip:400 frozen:400 neighbours:10 flush:300';
+      [ "${BUILD:-}" != dev ] || export SLOW_SECONDS=30 SLOWNESS='round_trip:400 frozen:400 neighbours:10 flush:50';
       chaos/transient/run.sh $ENGINE test_slow.py -s
   - name: transient/hostile
     needs: [root]

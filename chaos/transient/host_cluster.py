@@ -11,11 +11,11 @@ from typing import Any
 from client import Client
 from cluster import PROGRAMS, SECRET
 from commands import run, wait_for
-from hosts import SERVER, Host, enter_private_network
+from hosts import Host, enter_private_network
 from machine import ENGINE, POSTGRES, USER, Install, directory
 from workload import Writer
 
-ROUTER = 6001
+SERVER, ROUTER = 5000, 6001
 DIGEST = "md5({})" if POSTGRES else "left(sha2({}, 256), 32)"
 _first_rows = itertools.count(1, 1_000_000)
 

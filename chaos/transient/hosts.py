@@ -11,7 +11,7 @@ from pathlib import Path
 from commands import run, wait_for
 from machine import USER, directory
 
-CLIENT, SERVER = "10.77.0.254", 5000
+CLIENT = "10.77.0.254"
 _CLONE_NEWNET = 0x40000000
 _CONTROLLERS = ("cpu", "cpuacct", "freezer", "blkio", "memory")
 
@@ -124,9 +124,8 @@ class Host:
             yield
 
     @contextmanager
-    def no_replication(self) -> Iterator[None]:
-        """The host cannot connect to other members' servers."""
-        with self._filter("accept", f"oif eth0 tcp dport {SERVER} drop"):
+    def no_connections_to(self, port: int) -> Iterator[None]:
+        with self._filter("accept", f"oif eth0 tcp dport {port} drop"):
             yield
 
     @contextmanager

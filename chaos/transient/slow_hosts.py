@@ -63,7 +63,10 @@ class SlowHost(Host):
         """The agents of three hosts share one core with busy loops, which leave each agent this part of it."""
         core, agent = str(max(os.sched_getaffinity(0))), self.processes["agent"].pid
         share = int(_CORE_SHARES * percent / 100)
-        with subprocess.Popen(["taskset", "--cpu-list", core, "sh", "-c", "while :; do :; done"]) as neighbour, ExitStack() as undo:
+        with (
+            subprocess.Popen(["taskset", "--cpu-list", core, "sh", "-c", "while :; do :; done"]) as neighbour,
+            ExitStack() as undo,
+        ):
             undo.callback(neighbour.kill)
             undo.enter_context(self._weighted(neighbour.pid, _CORE_SHARES // 3 - share, core))
             undo.enter_context(self._weighted(agent, share, core))

@@ -9,8 +9,8 @@ from contextlib import ExitStack, contextmanager
 import pytest
 from client import Client
 from commands import error_of, step, wait_for
-from host_cluster import started
-from hosts import CLIENT, SERVER
+from host_cluster import SERVER, started
+from hosts import CLIENT
 from machine import POSTGRES
 
 # An unhealthy replica is killed after 26 s, and connections are counted every 30 s.
@@ -136,7 +136,9 @@ def test_text_in_the_log_of_a_killed_server_is_no_verdict_on_its_data(cluster):
 
 if POSTGRES:
 
-    @pytest.mark.parametrize("attack", ["RAISE SQLSTATE 'XX001'", "PERFORM set_config('row_security', 'on', false); RETURN 1 / 0"])
+    @pytest.mark.parametrize(
+        "attack", ["RAISE SQLSTATE 'XX001'", "PERFORM set_config('row_security', 'on', false); RETURN 1 / 0"]
+    )
     def test_function_that_fails_on_one_member_is_no_verdict_on_its_data(cluster, attack):
         with unharmed(cluster) as primary:
             replica = next(host for host in cluster.hosts if host != primary)

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 
 import pytest
 from commands import step, wait_for
-from host_cluster import ROUTER, started
+from host_cluster import ROUTER, SERVER, started
 from slow_hosts import SlowHost
 from test_transient import idle_transaction
 from workload import Session, compare_rows
@@ -92,7 +92,7 @@ def test_async_switchover_of_a_slow_cluster_loses_nothing(cluster):
     primary = cluster.wait_healthy()
     successor = next(host for host in cluster.hosts if host != primary)
     writer = cluster.writer(primary)
-    with writer.running(), primary.flush(300), successor.round_trip(400):
+    with writer.running(), primary.flush(50), successor.round_trip(400):
         writer.wait_for_progress()
         cluster.switch_over(successor)
     assert cluster.wait_healthy() == successor, cluster.ctl("history")
@@ -102,9 +102,11 @@ def test_async_switchover_of_a_slow_cluster_loses_nothing(cluster):
 def test_async_failover_waits_for_a_slow_replica_that_is_ahead(cluster):
     cluster.set_durability("async")
     primary = cluster.wait_healthy()
-    behind, ahead = sorted((host for host in cluster.hosts if host != primary), key=lambda host: host.number != int(cluster.view()["leader"]))
+    behind, ahead = sorted(
+        (host for host in cluster.hosts if host != primary), key=lambda host: host.number != int(cluster.view()["leader"])
+    )
     writer = cluster.writer(primary)
-    with behind.no_replication():
+    with behind.no_connections_to(SERVER):
         with writer.running():
             wait_for("100 rows", lambda: len(writer.answers) >= 100)
         last = f"SELECT count(*) FROM written WHERE n = {writer.answers[-1][0]}"

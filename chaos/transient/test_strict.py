@@ -27,7 +27,9 @@ def test_replica_that_is_lost_just_after_a_switchover_stops_no_writes(cluster, s
         cluster.switch_over(successor)
         with third.lost():
             began = time.monotonic()
-            wait_for("commits on two members", lambda: all(writer.answers[-1][1] > began + 1 for writer in writers), 30, pause=0.1)
+            wait_for(
+                "commits on two members", lambda: all(writer.answers[-1][1] > began + 1 for writer in writers), 30, pause=0.1
+            )
             step(f"commits returned after {time.monotonic() - began:.1f} s")
     assert cluster.wait_healthy() == successor and cluster.view()["epoch"] == epoch + 1
     for writer in writers:
