@@ -60,8 +60,6 @@ reasons! {
         "Repair the network. Or power that host off yourself, and run `regentctl fencing confirm MEMBER`.";
     TakeoverUnsafe: "The other of two members is unreachable, and this one may lack acknowledged writes or cannot serve.",
         "Start the other host, or repair the network.";
-    MembersSplitBrain: "Both of two members have continued alone. Regent does not merge them, and stops the writes on both.",
-        "Stop Regent on the one whose writes you give up. Save its rows, remove it, and join it again.";
     FencingNotReady: "This member would not continue if the other of two members were lost.",
         "Remove the cause that `regentctl fencing` shows. A returning replica only needs time to catch up.";
     FenceDeviceFailed: "A fence device does not answer, or reports a wrong power state.",
@@ -104,8 +102,6 @@ reasons! {
         "Choose the site to keep, and stop the other.";
     TooManyConnections: "The server has no free connection slot.",
         "End connections, or raise `max_connections`.";
-    ResourceExhausted: "Clients have used up the server's connections, locks, memory, files or temporary space. Regent does not restart it.",
-        "End the sessions that the message names, or raise the server's limit.";
     LoginFailed: "The server refuses Regent's account.",
         "Check the password files, and that the data belong to this cluster.";
     DiskFull: "The data volume is full.",
@@ -206,6 +202,10 @@ reasons! {
         "Repeat the request within 15 s. `regentctl switchover` does that by itself.";
     SessionsWouldClose: "A switchover that must keep all sessions was aborted. The primary is unchanged.",
         "End the sessions that `regentctl switchover --dry-run` lists, or raise `--drain-timeout`.";
+    MembersSplitBrain: "Both of two members have continued alone. Regent does not merge them, and stops the writes on both.",
+        "Stop Regent on the one whose writes you give up. Save its rows, remove it, and join it again.";
+    ResourceExhausted: "Clients have used up the server's connections, locks, memory, files or temporary space. Regent does not restart it.",
+        "End the sessions that the message names, or raise the server's limit.";
 }
 
 impl Reason {
