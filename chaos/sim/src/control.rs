@@ -73,7 +73,7 @@ pub enum Control {
     DegradedReplicaFences,
     /// A member does not notice that its host was suspended.
     PauseNotNoticed,
-    /// A quorum round fails after `rpc_timeout_ms`, although a lease from it would still be valid.
+    /// A quorum round fails after half an election timeout, although a lease from it would still be valid.
     LateRepliesDropped,
     /// Members replace a Raft leader that is only slow.
     ElectionsIgnoreDelays,

@@ -121,7 +121,7 @@ impl World {
         }
         let settings = &self.raft.newest_state().settings;
         let timeout =
-            if self.has_control(Control::LateRepliesDropped) { settings.rpc_timeout_ms } else { settings.lease_ms } * MS;
+            if self.has_control(Control::LateRepliesDropped) { settings.election_min_ms() / 2 } else { settings.lease_ms } * MS;
         self.schedule(timeout, move |world| {
             if !replied.replace(true) {
                 world.step_coordinator(node, incarnation, term, Input::ReadDone { id, ok: false });

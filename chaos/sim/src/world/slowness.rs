@@ -41,7 +41,6 @@ impl World {
         if self.slowness == 0 {
             return;
         }
-        // Two simulated servers connect only while both run, so the turns must keep shifting.
         let pause = self.random.in_range(self.slowness / 2, self.slowness);
         if self.nodes[node].paused_until <= self.now {
             self.pause_processes(node, pause);

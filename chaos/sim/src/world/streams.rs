@@ -91,7 +91,8 @@ impl World {
         let server = &self.nodes[upstream].server;
         let can_connect = receiver.connection.is_none()
             && self.nodes[node].server.responds(self.now)
-            && server.responds(self.now)
+            // The kernel holds a connection until a slow server's next turn.
+            && server.responds(self.now + self.slowness)
             && upstream != node
             && !server.data.locked_replicas.contains(&node)
             && self.network.is_connected(node, upstream);

@@ -8,8 +8,10 @@ const MAX_SEEDS: u64 = 20_000;
 /// Where the search starts. A known seed saves most of the search for a rare violation, until the simulation changes.
 fn first_seed(control: Control) -> u64 {
     match control {
-        Control::FloorDropped => 182,
-        Control::ProofSkipped => 1041,
+        Control::FloorDropped => 188,
+        Control::ProofSkipped => 1454,
+        Control::AcknowledgesOutsideTheSet => 272,
+        Control::QuorumSkipped => 754,
         _ => 1,
     }
 }
