@@ -82,3 +82,11 @@ fn commit_delay_is_capped_for_a_very_slow_replica() {
     sim.run(Load(1000.0, 0.01, 10.0), 60);
     assert_eq!(sim.throttle.delay, MAX_DELAY);
 }
+
+#[test]
+fn backlog_stays_small_when_each_commit_takes_a_second() {
+    let (mut sim, load) = (Simulation::default(), Load(2.0, 1.0, 1.6));
+    sim.run(load, 60);
+    let (longest, commits) = sim.run(load, 120);
+    assert!(longest < 5.0 && commits > 0.9 * load.2, "{longest} s, {commits} a second");
+}
