@@ -100,9 +100,11 @@ pub struct Mysql {
     needs_tls: AtomicBool,
     admin_port: Target,
     auth_cache: auth_cache::AuthCache,
-    /// A promotion has left its replication channel configured. The next listing of the replicas removes it, so that the
-    /// promotion does not wait for that.
-    stale_channel: AtomicBool,
+    /// When to remove the replication channel that a promotion has left. It takes nine flushes, which must not delay the first
+    /// commits.
+    stale_channel: Mutex<Option<tokio::time::Instant>>,
+    /// This agent or its predecessor may have left a writable server rejecting logins: see [`Mysql::abandon_commits`].
+    may_reject_clients: AtomicBool,
     /// All members, as listed in the last `follow` call. Their accounts must exist once this server is the primary.
     members: Mutex<BTreeSet<MemberId>>,
     /// Whether replicas acknowledge from disk or from memory. It affects the server's options at the next start.
@@ -144,7 +146,8 @@ impl Mysql {
             events: events::Events::new(admin_port.clone(), Arc::default()),
             admin_port,
             auth_cache: auth_cache::AuthCache::new(&config),
-            stale_channel: AtomicBool::new(false),
+            stale_channel: Mutex::default(),
+            may_reject_clients: AtomicBool::new(true),
             members: Mutex::default(),
             acknowledge: Mutex::default(),
             log_expiry: log_retention::ConfiguredExpiry::default(),

@@ -77,7 +77,6 @@ mod user_code;
 mod wal;
 mod warming;
 
-pub(crate) use settings::RESERVED_CONNECTIONS;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -94,6 +93,7 @@ use regent_core::{EngineKind, MemberId, Position};
 use regent_supervisor::protocol::{Job, Start, StopMode};
 use run_state::RunState;
 use session::{Call, PersistentConnection, SessionGuard, Target};
+pub(crate) use settings::RESERVED_CONNECTIONS;
 
 pub use crate::compat::names::postgres::*;
 use crate::config::{Config, Secret};

@@ -6,9 +6,9 @@ use regent_core::Position;
 
 use super::state::ServerState;
 use crate::EngineError;
+use crate::mysql_family::clients::NO_SUCH_THREAD;
 use crate::mysql_family::session::{Call, Row, Session};
 
-const NO_SUCH_THREAD: u16 = 1094;
 const NO_SUCH_QUERY: u16 = 1957;
 const SESSIONS: &str = "SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID()";
 

@@ -1,9 +1,10 @@
 //! Promotion, demotion and fencing.
 
-use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use regent_core::Position;
+use tokio::time::Instant;
 
 use super::state::{State, parse_gtids};
 use super::{Mysql, accounts, by_position, xa};
@@ -19,6 +20,9 @@ const TIME_RESERVE: Duration = Duration::from_millis(300);
 
 /// Timeout for creating the other members' accounts, which a backup's lock may block.
 const ACCOUNTS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The replicas need several times as long to connect as the promotion's own flushes take.
+const CLEANUP_DELAY_FACTOR: u32 = 20;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -71,6 +75,7 @@ impl Mysql {
             self.drain_relay_log(&mut state, &mut session, call).await?;
             abort_partial_trx(&mut session, call).await?;
         }
+        let started = Instant::now();
         // One round trip. A batch ends at its first failure, so writes are never enabled before semi-sync is configured.
         let stop = if state.channel.is_some() { "STOP REPLICA; " } else { "" };
         let sql = format!(
@@ -83,7 +88,7 @@ impl Mysql {
         if rows.last().and_then(|row| row.number("closed")) != Some(0) {
             return Err(call.error(Fault::Server, "the server still blocks writes after they were enabled"));
         }
-        self.stale_channel.store(state.channel.is_some(), Ordering::Relaxed);
+        *self.stale_channel() = state.channel.is_some().then(|| Instant::now() + started.elapsed() * CLEANUP_DELAY_FACTOR);
         let mut unlogged = self.unlogged.lock(call).await?;
         unlogged.run(call, accounts::PROBE).await?;
         // Only warn: the promotion has succeeded, and a missing account is created again when its member is admitted as a replica.
@@ -91,6 +96,10 @@ impl Mysql {
             tracing::warn!(%error, "accounts of other members are still missing");
         }
         Ok(())
+    }
+
+    pub(super) fn stale_channel(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.stale_channel.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until all complete transactions in the relay log are applied. Starts the applier if a restart left it stopped.

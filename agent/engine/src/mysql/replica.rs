@@ -3,7 +3,6 @@
 //! Relay logs hold acknowledged transactions that are not applied yet. Changing the source deletes them if both replication
 //! threads are stopped, so the applier runs whenever the source is changed.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use regent_core::message::Ineligible;
@@ -113,7 +112,7 @@ impl Mysql {
             }
             self.change_source(&state, endpoint, &mut session, call).await?;
         }
-        self.stale_channel.store(false, Ordering::Relaxed);
+        *self.stale_channel() = None;
         self.config.replication_password.mark_on_receiver();
         await_receiver(&mut session, &upstream.superseded, ATTACH_TIMEOUT, call).await
     }

@@ -1,10 +1,11 @@
 //! Ends commits that would wait for a replica forever.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::Mysql;
+use super::{Mysql, xa};
 use crate::EngineError;
 use crate::mysql_family::clients::{self, IS_CLIENT};
 use crate::mysql_family::session::{Call, Session};
@@ -49,12 +50,26 @@ impl Mysql {
             "SET SESSION wait_timeout = {LOCK_IDLE_S}, lock_wait_timeout = 3600; FLUSH NO_WRITE_TO_BINLOG TABLES WITH READ LOCK"
         );
         let mut closed = 0;
-        tokio::select! {
-            locked = locker.run(call, &lock) => locked?,
-            Err(error) = release_behind_lock(&mut sql, call, &mut closed) => return Err(error),
-        }
+        self.may_reject_clients.store(false, Ordering::Relaxed);
+        let locked = tokio::select! {
+            locked = locker.run(call, &lock) => locked.map_err(EngineError::from),
+            Err(error) = release_behind_lock(&mut sql, call, &mut closed) => Err(error),
+        };
+        self.may_reject_clients.store(true, Ordering::Relaxed);
+        locked?;
         tokio::spawn(hold_while_cloning(locker));
         Ok(closed)
+    }
+
+    /// Admits clients again after [`Self::abandon_commits`]. It needs the `control` connection, so that it undoes no demotion.
+    pub(super) async fn readmit_clients(&self, control: &mut Session, call: &Call) -> Result<(), EngineError> {
+        if self.may_reject_clients.load(Ordering::Relaxed) {
+            if control.row(call, "SELECT 1 FROM DUAL WHERE NOT @@GLOBAL.read_only").await?.is_some() {
+                control.run(call, &xa::admit_clients_sql(&self.admin.live.started())).await?;
+            }
+            self.may_reject_clients.store(false, Ordering::Relaxed);
+        }
+        Ok(())
     }
 }
 
@@ -65,6 +80,8 @@ async fn release_behind_lock(sql: &mut Session, call: &Call, closed: &mut usize)
         if sql.row(call, &format!("{SESSIONS} {WAITS_FOR_LOCK} AND state LIKE 'Waiting for%'")).await?.is_none() {
             continue;
         }
+        // The lock does not stop an XA COMMIT while it is only pending, so no new session may begin.
+        sql.run(call, &xa::reject_clients_sql()).await?;
         // The marker's session too, or its return would confirm a sync set.
         let listed = format!("{SESSIONS} ({IS_CLIENT}) OR (user = 'regent' AND state REGEXP 'handler commit|semi-sync')");
         for id in sql.rows(call, &listed).await?.iter().filter_map(|row| row.number("id")) {

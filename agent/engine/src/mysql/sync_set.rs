@@ -1,9 +1,9 @@
 //! Manages the primary's semi-sync replicas: which are connected, how many must acknowledge, and which are locked out.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use regent_core::{MemberId, Position};
+use tokio::time::Instant;
 
 use super::primary::sync_rule_sql;
 use super::state::parse_gtids;
@@ -27,10 +27,12 @@ impl Mysql {
     /// See [`crate::traits::SyncReplication::connected_replicas`].
     pub(super) async fn list_replicas(&self, call: &Call) -> Result<Vec<Attached>, EngineError> {
         let mut session = self.control(call).await?;
-        if self.stale_channel.swap(false, Ordering::Relaxed)
+        self.readmit_clients(&mut session, call).await?;
+        let due = self.stale_channel().take_if(|due| *due <= Instant::now());
+        if due.is_some()
             && let Err(failed) = session.run(call, "RESET REPLICA ALL").await
         {
-            self.stale_channel.store(true, Ordering::Relaxed);
+            *self.stale_channel() = due;
             tracing::warn!(error = %failed, "the channel of the former replica could not be removed, trying again later");
         }
         let mut replicas: Vec<Attached> = Vec::new();

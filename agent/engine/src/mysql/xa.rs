@@ -28,6 +28,10 @@ const TIME_RESERVE: Duration = Duration::from_millis(500);
 const CLIENT_SESSIONS_SQL: &str = "SELECT ID AS id FROM performance_schema.processlist \
      WHERE USER NOT IN ('system user', 'event_scheduler', 'regent', 'regent_clone') AND USER NOT LIKE 'regent\\_m%' AND COMMAND <> 'Daemon'";
 
+pub(super) fn reject_clients_sql() -> String {
+    format!("SET GLOBAL init_connect = {}", literal(REJECT_CLIENTS))
+}
+
 /// Admits new sessions by restoring the configured `init_connect`. A value that was set directly on the server is kept.
 pub(super) fn admit_clients_sql(config: &Config) -> String {
     let configured = literal(init_connect::configured_value(config));
@@ -42,10 +46,7 @@ pub(super) fn rejects_clients(init_connect: &str) -> bool {
 /// Refuses new client sessions and closes existing ones, on a server that was just made read-only. If a session that may use XA
 /// does not end in time, enables writes again and fails with [`Fault::Refused`].
 pub(super) async fn disconnect_clients(session: &mut Session, call: &Call, config: &Config) -> Result<(), EngineError> {
-    let close = format!(
-        "SET GLOBAL init_connect = {}; SELECT MAX(ID) AS newest FROM performance_schema.processlist",
-        literal(REJECT_CLIENTS)
-    );
+    let close = format!("{}; SELECT MAX(ID) AS newest FROM performance_schema.processlist", reject_clients_sql());
     let newest = session.row(call, &close).await?.and_then(|row| row.number("newest")).unwrap_or(u64::MAX);
     clients::close_after_reply(EngineKind::Mysql, session, call).await?;
     let rows = session.rows(call, "SHOW GLOBAL STATUS LIKE 'Com_xa_start'; XA RECOVER").await?;

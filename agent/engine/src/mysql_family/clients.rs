@@ -18,7 +18,7 @@ pub(crate) const IS_CLIENT: &str = "user NOT IN ('system user', 'event_scheduler
 const REPLY_GRACE: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// `ER_NO_SUCH_THREAD`: the session has ended by itself.
-const NO_SUCH_THREAD: u16 = 1094;
+pub(crate) const NO_SUCH_THREAD: u16 = 1094;
 
 pub(crate) fn process_list(kind: EngineKind) -> &'static str {
     if kind == EngineKind::Mariadb { "information_schema.processlist" } else { "performance_schema.processlist" }
