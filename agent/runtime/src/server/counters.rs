@@ -38,6 +38,7 @@ impl Prober {
                 pause = EXHAUSTED_PERIOD;
             }
             self.shared.conditions.metrics().database.update(counts.ok().as_ref());
+            // Quick polls do not bring the next reading of the sizes closer.
             polls = polls.wrapping_add(u32::from(pause == PERIOD || polls.is_multiple_of(SIZE_POLL_EVERY)));
         }
     }

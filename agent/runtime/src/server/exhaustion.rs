@@ -23,6 +23,10 @@ const SPACE_RETRY: Duration = Duration::from_secs(65);
 /// With this much free space on the data volume, the space that a statement lacks is that of its temporary files.
 const VOLUME_NOT_FULL: u64 = 64 << 20;
 
+/// Memory and handles also run out through a leak or a neighbour, which a failover cures. So their lack spares a server only this
+/// long.
+const UNATTRIBUTED_MAX: Duration = Duration::from_secs(600);
+
 #[derive(Default)]
 pub(crate) struct Exhaustion {
     lacking: watch::Sender<Option<Resource>>,
@@ -52,7 +56,7 @@ impl Exhaustion {
 impl Prober {
     pub(super) async fn watch_exhaustion(self) {
         let mut lacking = self.shared.exhaustion.lacking.subscribe();
-        let (mut holders, mut spared_until) = (None, Instant::now());
+        let (mut holders, mut spared_until, mut since) = (None, Instant::now(), Instant::now());
         loop {
             let next = async { drop(lacking.wait_for(Option::is_some).await) };
             if holders.is_some() || Instant::now() < spared_until {
@@ -62,6 +66,9 @@ impl Prober {
             }
             let resource = self.shared.exhaustion.take().filter(|_| self.shared.server_up.load(Relaxed));
             let known = holders.take().filter(|(before, _)| Some(*before) == resource).map(|(_, names)| names);
+            if known.is_none() {
+                since = Instant::now();
+            }
             if let Some(resource) = resource {
                 holders = self.find_holders(resource, known).await.map(|names| (resource, names));
             }
@@ -70,8 +77,7 @@ impl Prober {
             if lacks == Some(Resource::TemporarySpace) && self.engine.binlog_replication().is_some() {
                 spared_until = Instant::now() + SPACE_RETRY;
             }
-            // At the connection limit the probes still pass, so one that fails has another cause.
-            if lacks.is_some_and(|resource| resource != Resource::Connections) || Instant::now() < spared_until {
+            if lacks.is_some_and(|resource| spares_server(resource, since.elapsed())) || Instant::now() < spared_until {
                 self.shared.send(Event::ResourceExhausted).await;
             }
             sleep(PERIOD).await;
@@ -82,9 +88,24 @@ impl Prober {
     async fn find_holders(&self, resource: Resource, known: Option<Vec<String>>) -> Option<Vec<String>> {
         let found = self.engine.resource_holders(resource, self.deadline()).await;
         let found = found.inspect_err(|error| tracing::debug!(%error, "Cannot find the holders of a resource"));
+        let has_no_holder = found.as_ref().is_ok_and(Vec::is_empty);
         let names = found.ok().or(known).unwrap_or_default();
         let has_room = self.shared.volume.borrow().is_some_and(|volume| volume.free_bytes >= VOLUME_NOT_FULL);
-        (resource != Resource::TemporarySpace || has_room || !names.is_empty()).then_some(names)
+        let is_caused_by_clients = match resource {
+            Resource::TemporarySpace => has_room || !names.is_empty(),
+            Resource::Memory | Resource::Handles => !has_no_holder,
+            _ => true,
+        };
+        is_caused_by_clients.then_some(names)
+    }
+}
+
+fn spares_server(resource: Resource, lacking_for: Duration) -> bool {
+    match resource {
+        // At the connection limit the probes still pass, so one that fails has another cause.
+        Resource::Connections => false,
+        Resource::Memory | Resource::Handles => lacking_for < UNATTRIBUTED_MAX,
+        _ => true,
     }
 }
 
@@ -92,4 +113,17 @@ fn describe(resource: Resource, holders: &[String]) -> String {
     let holders = if holders.is_empty() { String::new() } else { format!(", above all {}", holders.join(", ")) };
     let message = format!("clients have used up the server's {}{holders}", resource.as_str());
     Reason::ResourceExhausted.tag(message.replace(char::is_control, " "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_shortage_that_sessions_alone_can_cause_spares_a_server_for_good() {
+        let resources = [Resource::Connections, Resource::Memory, Resource::Handles, Resource::Locks, Resource::TemporarySpace];
+        let spared = |time| resources.into_iter().filter(|resource| spares_server(*resource, time)).collect::<Vec<_>>();
+        assert_eq!(spared(UNATTRIBUTED_MAX / 2), resources[1..]);
+        assert_eq!(spared(UNATTRIBUTED_MAX), [Resource::Locks, Resource::TemporarySpace]);
+    }
 }
