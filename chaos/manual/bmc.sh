@@ -12,7 +12,8 @@ unplug() {
 }
 
 case "$2 ${3:-} ${4:-}" in
-  'get power ') sed -n 's/^populated /power:/p' "$machine/cgroup.events" ;;
+  # Like a hypervisor, it reports a suspended machine as off.
+  'get power ') if [ -e "${work:?}/suspended-db$1" ]; then echo power:0; else sed -n 's/^populated /power:/p' "$machine/cgroup.events"; fi ;;
   'set power 0') echo "db$1" >>"${work:?}/power-offs"; unplug "$1" ;;
   'unplug  ') unplug "$1" ;;
   *) exit 1 ;;

@@ -87,6 +87,19 @@ def paused(host: str) -> Iterator[None]:
     freeze.write_text("0")
 
 
+def suspend(host: str) -> None:
+    """The host stands still, answers no packet, and counts as off."""
+    run("ip", "link", "set", f"v{host[-1]}", "nomaster")
+    (CGROUP / f"m{host[-1]}/cgroup.freeze").write_text("1")
+    (WORK / f"suspended-{host}").touch()
+
+
+def resume(host: str) -> None:
+    (WORK / f"suspended-{host}").unlink()
+    (CGROUP / f"m{host[-1]}/cgroup.freeze").write_text("0")
+    run("ip", "link", "set", f"v{host[-1]}", "master", "wire")
+
+
 @contextmanager
 def cut_link() -> Iterator[None]:
     """Clients and controllers still reach both hosts. The cut survives a boot."""

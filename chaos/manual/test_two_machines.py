@@ -161,8 +161,12 @@ def devices_are_unreachable(primary, _number):
 
 
 def boot_stale(host):
-    """The host must not take over, even on request."""
     boot(host)
+    assert_stale(host)
+
+
+def assert_stale(host):
+    """The host must not take over, even on request."""
     run(host, f"regentctl --address 10.0.0.{host[-1]}:8008 list", "…[TakeoverUnsafe]", poll=True)
     time.sleep(TAKEOVER_SECONDS)
     refused(host, f"regentctl fencing confirm {member(other(host))} --yes", "[TakeoverUnsafe]")
@@ -179,6 +183,20 @@ def only_the_stale_host_returns(primary, number):
         assert not writers.acknowledged(since=both_off + 1)
 
 
+def only_the_stale_host_is_resumed(primary, number):
+    stale = other(primary) if number % 2 else primary
+    with checked():
+        rack.suspend(stale)
+        run(other(stale), "regentctl fencing", f"…{member(other(stale))} has the only vote…", poll=True)
+        writers.wait_for_commits()
+        rack.suspend(other(stale))
+        both_suspended = time.time()
+        rack.resume(stale)
+        assert_stale(stale)
+        assert not writers.acknowledged(since=both_suspended + 1)
+        rack.resume(other(stale))
+
+
 FAULTS = [
     primary_loses_power,
     replica_loses_power,
@@ -186,6 +204,7 @@ FAULTS = [
     primary_is_paused,
     devices_are_unreachable,
     only_the_stale_host_returns,
+    only_the_stale_host_is_resumed,
 ]
 
 
