@@ -4,7 +4,7 @@ import ctypes
 import os
 import signal
 import subprocess
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -62,7 +62,7 @@ class Host:
     def start(self, name: str) -> None:
         enter = "".join(f"echo $$ >{group}/cgroup.procs; " for group in self.groups.values())
         with (self.home / "log").open("a") as log:
-            command = ["sh", "-c", enter + 'exec "$@"', "-", *self.inside(), *self.commands[name]]
+            command = ["sh", "-c", enter + 'exec "$@"', "-", *self.launcher(), *self.commands[name]]
             self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log)
 
     def kill(self, name: str) -> None:
@@ -230,6 +230,10 @@ class Host:
 
     def inside(self) -> list[str]:
         return ["nsenter", f"--net=/run/netns/{self.name}"]
+
+    def launcher(self) -> Sequence[str | Path]:
+        """What comes before the command of each of the host's services."""
+        return self.inside()
 
     def _pids(self) -> list[int]:
         return [int(pid) for pid in (self.groups["freezer"] / "cgroup.procs").read_text().split()]

@@ -1,33 +1,43 @@
-"""slow_flush.py IMAGE MOUNT_POINT: shows IMAGE as MOUNT_POINT/image. Each fsync takes the seconds in the file IMAGE.delay.
+"""slow_flush.py DELAY_FILE COMMAND…: runs COMMAND. Each fsync of it and of its children first waits the seconds in DELAY_FILE.
 
-A loop device turns its flushes into those fsyncs. Unlike dm-delay, this needs no kernel module beyond FUSE.
+The kernel asks a second process about each one (seccomp_unotify(2)), so this works for static programs too.
 """
 
 import os
-import stat
+import select
 import sys
 import time
+from collections import deque
+from contextlib import suppress
 from pathlib import Path
 
-from fusepy import FUSE, Operations  # type: ignore[import-not-found]
+import seccomp  # type: ignore[import-not-found]
+
+CONTINUE = 1
 
 
-class SlowFlush(Operations):  # type: ignore[misc]
-    def __init__(self, image: str) -> None:
-        self.file, self.delay = os.open(image, os.O_RDWR), Path(f"{image}.delay")
-
-    def getattr(self, path: str, _handle: int | None = None) -> dict[str, int]:
-        return {"st_mode": (stat.S_IFDIR if path == "/" else stat.S_IFREG) | 0o700, "st_size": os.fstat(self.file).st_size}
-
-    def read(self, _path: str, size: int, offset: int, _handle: int) -> bytes:
-        return os.pread(self.file, size, offset)
-
-    def write(self, _path: str, data: bytes, offset: int, _handle: int) -> int:
-        return os.pwrite(self.file, data, offset)
-
-    def fsync(self, _path: str, _only_data: int, _handle: int) -> None:
-        time.sleep(float(self.delay.read_text() or 0))
+def delay_flushes(rules: seccomp.SyscallFilter, delay: Path) -> None:
+    waiting: deque[tuple[float, seccomp.Notification]] = deque()
+    while True:
+        timeout = max(0, waiting[0][0] - time.monotonic()) if waiting else None
+        # A process may be killed while it waits.
+        with suppress(RuntimeError):
+            if select.select([rules.get_notify_fd()], [], [], timeout)[0]:
+                waiting.append((time.monotonic() + float(delay.read_text() or 0), rules.receive_notify()))
+            elif waiting:
+                rules.respond_notify(seccomp.NotificationResponse(waiting.popleft()[1], 0, 0, CONTINUE))
 
 
 if __name__ == "__main__":
-    FUSE(SlowFlush(sys.argv[1]), sys.argv[2], big_writes=True, direct_io=True)
+    flushes = seccomp.SyscallFilter(seccomp.ALLOW)
+    flushes.set_attr(seccomp.Attr.CTL_NNP, 0)
+    for name in ("fsync", "fdatasync", "syncfs"):
+        flushes.add_rule(seccomp.NOTIFY, name)
+    flushes.load()
+    # The second fork keeps it from being a child of COMMAND.
+    if not os.fork():
+        if not os.fork():
+            delay_flushes(flushes, Path(sys.argv[1]))
+        os._exit(0)
+    os.wait()
+    os.execvp(sys.argv[2], sys.argv[2:])

@@ -10,7 +10,7 @@ import subprocess
 import time
 from collections import deque
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from commands import run
@@ -29,8 +29,9 @@ class SlowHost(Host):
         """The volume holds the agent's directory too. Without a journal, one fsync is one flush."""
         image = self.home / "image"
         run("mkfs.ext4", "-q", "-O", "^has_journal", "-E", f"root_owner={USER}:{USER}", image, size)
-        (self.home / "image.delay").write_text("0")
-        run("/usr/bin/python3", Path(__file__).with_name("slow_flush.py"), image, directory(self.home, "disk"))
+        for delay in ("image.delay", "fsync.delay"):
+            (self.home / delay).write_text("0")
+        run("/usr/bin/python3", Path(__file__).with_name("blocking_flush.py"), image, directory(self.home, "disk"))
         run("mount", "-o", "loop", self.home / "disk/image", self.volume)
         self.agent_directory = self.volume / "agent"
 
@@ -38,13 +39,24 @@ class SlowHost(Host):
         super().remove()
         run("umount", "--lazy", self.home / "disk")
 
+    def launcher(self) -> list[str | Path]:
+        return [*self.inside(), "/usr/bin/python3", Path(__file__).with_name("slow_flush.py"), self.home / "fsync.delay"]
+
+    def flush(self, milliseconds: float) -> AbstractContextManager[None]:
+        """Each fsync takes this long."""
+        return self._delayed("fsync.delay", milliseconds)
+
+    def blocking_flush(self, milliseconds: float) -> AbstractContextManager[None]:
+        """The device takes this long per flush, and all other I/O waits. Under load, an fsync takes up to seven times as long."""
+        return self._delayed("image.delay", milliseconds)
+
     @contextmanager
-    def flush(self, milliseconds: float) -> Iterator[None]:
-        (self.home / "image.delay").write_text(str(milliseconds / 1000))
+    def _delayed(self, file: str, milliseconds: float) -> Iterator[None]:
+        (self.home / file).write_text(str(milliseconds / 1000))
         try:
             yield
         finally:
-            (self.home / "image.delay").write_text("0")
+            (self.home / file).write_text("0")
 
     @contextmanager
     def frozen(self, milliseconds: float) -> Iterator[None]:

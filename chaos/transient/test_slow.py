@@ -1,6 +1,6 @@
 """Members that stay slow keep their primary and its sessions, and still replace a primary whose host is lost.
 
-SLOWNESS names other degrees, as in SLOWNESS='round_trip:800 frozen:900'. SLOW_SECONDS is how long each lasts.
+SLOWNESS names other degrees, as in SLOWNESS='round_trip:800 blocking_flush:100'. SLOW_SECONDS is how long each lasts.
 """
 
 import itertools
@@ -10,7 +10,7 @@ import time
 from contextlib import ExitStack
 
 import pytest
-from commands import step, wait_for
+from commands import error_of, step, wait_for
 from host_cluster import ROUTER, SERVER, started
 from slow_hosts import SlowHost
 from test_transient import idle_transaction
@@ -71,7 +71,7 @@ def test_slow_is_not_dead(cluster, case):
         writers, ended = [direct, *routed.values()], time.monotonic()
         gap, slowest = longest_gap(writers, began, ended), max(longest_gap([writer], began, ended) for writer in writers)
         step(f"{case}: longest gap between commits {gap:.1f} s, and {slowest:.1f} s in one session")
-        assert gap <= COMMIT_GAP_MAX
+        assert slowest <= COMMIT_GAP_MAX
         has_ended.set()
         for session in sessions:
             session.wait_for_progress()
@@ -92,9 +92,13 @@ def test_async_switchover_of_a_slow_cluster_loses_nothing(cluster):
     primary = cluster.wait_healthy()
     successor = next(host for host in cluster.hosts if host != primary)
     writer = cluster.writer(primary)
-    with writer.running(), primary.flush(50), successor.round_trip(400):
+    with writer.running(), primary.flush(300), successor.round_trip(400):
         writer.wait_for_progress()
-        cluster.switch_over(successor)
+        if refusal := error_of(lambda: cluster.switch_over(successor)):
+            step(refusal)
+            assert "checkpoint has not finished" in refusal and writer.connections == 1
+            # A second checkpoint starts when the first has ended.
+            wait_for("a switchover", lambda: not error_of(lambda: cluster.switch_over(successor)))
     assert cluster.wait_healthy() == successor, cluster.ctl("history")
     writer.check(cluster.client(successor).sql)
 
