@@ -71,11 +71,15 @@ def start_agents(cluster):
             member.start()
 
 
-def power_off(*members):
+def terminate(*members):
     """Sends SIGTERM to each agent, supervisor and archiver."""
     pids = [pid for one in members for pid in (one.process.pid, *run("pgrep", "-P", str(one.process.pid)).split())]
     for pid in pids:
         os.kill(int(pid), signal.SIGTERM)
+
+
+def power_off(*members):
+    terminate(*members)
     for member in members:
         member.stop()
 
@@ -156,7 +160,7 @@ def test_start_without_the_former_primary(cluster):
     assert cluster.primary().admin().sql("SELECT n FROM written") == "1"
 
 
-@pytest.mark.parametrize("order", ["at once", "primary a little later", "primary after the quorum"])
+@pytest.mark.parametrize("order", ["at once", "primary a little later", "primary after the quorum", "replicas in the switchover"])
 def test_power_off(cluster, order):
     primary, (first, second), writer = cluster.primary(), replicas(cluster), Writer(cluster.db.session)
     with no_crash(cluster):
@@ -169,6 +173,12 @@ def test_power_off(cluster, order):
                 second.process.terminate()
                 wait_for("the replica's notice", lambda: ctl(cluster, "list")["members"][second.number - 1].get("leaving"))
                 power_off(primary)
+            elif order == "replicas in the switchover":
+                with (primary.home / "log").open() as log:
+                    log.read()
+                    terminate(primary)
+                    wait_for("the demotion", lambda: 'op="PrepareStop"' in log.read(), 60, pause=0.001)
+                power_off(first, second)
         for member in (first, second, primary):
             member.stop()
         assert time.monotonic() - began < 50, "the primary waited for a switchover"

@@ -1,11 +1,13 @@
 """In `strict` mode, commits return as soon as a replica can have them, whatever was in progress, and never sooner."""
 
+import os
 import shutil
+import signal
 import time
 from contextlib import ExitStack
 
 import pytest
-from commands import step, wait_for
+from commands import run, step, wait_for
 from host_cluster import ROUTER, started
 
 
@@ -34,6 +36,21 @@ def test_replica_that_is_lost_just_after_a_switchover_stops_no_writes(cluster, s
     assert cluster.wait_healthy() == successor and cluster.view()["epoch"] == epoch + 1
     for writer in writers:
         writer.check(cluster.client(successor).sql)
+
+
+@pytest.mark.parametrize("keeps_directory", [False, True])
+def test_replicas_whose_data_are_deleted_under_a_running_agent_are_recloned(cluster, keeps_directory):
+    primary = cluster.wait_healthy()
+    writer, servers = cluster.writer(primary), cluster.servers()
+    with writer.running():
+        for host in (host for host in cluster.hosts if host != primary):
+            with host.server_stopped():
+                run("find", host.volume / "data", "-mindepth", str(int(keeps_directory)), "-delete")
+                os.kill(*servers[host.number - 1], signal.SIGKILL)
+        wait_for("waiting commits", lambda: time.monotonic() - writer.answers[-1][1] > 1)
+        writer.wait_for_progress()
+    assert cluster.wait_healthy() == primary
+    writer.check(cluster.client(primary).sql)
 
 
 def test_both_replicas_are_recloned_while_commits_wait(cluster):

@@ -58,8 +58,8 @@ pub(crate) async fn prepare_within(
     }
 }
 
-/// Holds the proxies' sessions now, unless the default drain will do. That one is part of the demotion, which the Raft leader
-/// limits to 5 s. The caller must request the switchover at once.
+/// Holds the proxies' sessions now, unless the default drain will do. That one is part of the demotion. The caller must request
+/// the switchover at once.
 pub(crate) async fn drain_early(shared: &Arc<Shared>, policy: Policy) -> Result<(), ActError> {
     if !policy.keep_sessions && policy.drain_timeout == DRAIN_BUDGET {
         return Ok(());

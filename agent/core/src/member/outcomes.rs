@@ -78,8 +78,10 @@ impl Member {
             (Op::Demote, outcome) => self.on_demote_done(outcome),
             (Op::SoftFence, _) if self.shutdown_request.is_some() => self.kill("its agent is shutting down"),
             (Op::SoftFence | Op::Promote { .. }, _) => self.kill("the lease expired"),
+            (Op::PrepareStop, OpOutcome::Failed { reason, refused: true, .. }) if self.is_serving() => {
+                self.refuse_demotion(reason)
+            }
             (Op::PrepareStop, _) => {
-                // A failed preparation only makes the stop slower, so continue whatever the outcome.
                 if let Goal::Demote { prepared, .. } = &mut self.goal {
                     *prepared = true;
                 }
@@ -179,6 +181,13 @@ impl Member {
             self.kill("demoted without a request");
             return;
         };
+        if let OpOutcome::Failed { reason, refused: true, .. } = &outcome
+            && self.server == Server::Up(ServerMode::Demoting(epoch))
+        {
+            self.server = Server::Up(ServerMode::Serving(epoch));
+            self.announce_to_routers(epoch, true);
+            return self.refuse_demotion(reason.clone());
+        }
         self.goal = Goal::None;
         match outcome {
             OpOutcome::Final { position, stopped } => {
@@ -196,13 +205,6 @@ impl Member {
                 self.demoted_at = position.clone().map(|position| (epoch, position));
                 self.step_down(epoch, DEMOTED, position, Some(token));
             }
-            OpOutcome::Failed { reason, refused: true, .. } if self.server == Server::Up(ServerMode::Demoting(epoch)) => {
-                self.server = Server::Up(ServerMode::Serving(epoch));
-                self.persist(|record| record.vacated_reason.clear());
-                self.goal = Goal::Serve { epoch, required_acks: self.state.sync.required_acks };
-                self.announce_to_routers(epoch, true);
-                self.outputs.push_back(Output::Answer { token, answer: Answer::Refused { reason } });
-            }
             _ => {
                 let reason = "the demotion's outcome is unknown".to_owned();
                 self.outputs.push_back(Output::Answer { token, answer: Answer::Refused { reason: reason.clone() } });
@@ -213,6 +215,14 @@ impl Member {
                 }
             }
         }
+    }
+
+    /// Goes on as primary, after a step of the demotion that has changed nothing.
+    fn refuse_demotion(&mut self, reason: String) {
+        let Goal::Demote { epoch, token, .. } = self.goal else { return };
+        self.persist(|record| record.vacated_reason.clear());
+        self.goal = Goal::Serve { epoch, required_acks: self.state.sync.required_acks };
+        self.outputs.push_back(Output::Answer { token, answer: Answer::Refused { reason } });
     }
 
     /// Requests a reclone and reports how much it discards, because only a former primary knows its last writes.

@@ -74,6 +74,11 @@ impl Member {
         }
     }
 
+    /// Notes that a start has failed because the data directory was deleted. Only a replica can get it back by itself.
+    pub fn on_data_dir_empty(&mut self) {
+        self.empty_dir |= matches!(self.goal, Goal::Follow { .. }) && !self.state.paused;
+    }
+
     /// Further delays the restart of a former primary that still waits for its successor to become writable.
     pub(super) fn extend_successor_wait(&mut self, now: Clocks) {
         if self.expects_successor(now) {

@@ -265,6 +265,17 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Demote, .. }),
     },
     Row {
+        description: "a refused preparation aborts the switchover",
+        given: || {
+            let mut b = promoted_primary();
+            let order = Order::Demote { ballot: ballot(4, 1), epoch: Epoch(2) };
+            let (id, _) = op(&b.order(order)).expect("the demotion is prepared");
+            let outcome = OpOutcome::Failed { reason: "slow".to_owned(), refused: true, diverged: false, unknown: false };
+            (b, Input::OpDone { id, outcome })
+        },
+        then: |output| matches!(output, Output::Answer { answer: Answer::Refused { .. }, .. }),
+    },
+    Row {
         description: "a Raft leader that is elected during the demotion gets the final position",
         given: || {
             let (mut b, id) = demoting_primary();

@@ -60,6 +60,7 @@ impl Runtime {
             }
             Event::RestartServer(requested) => self.member.set_restart_requested(requested),
             Event::ResourceExhausted => self.member.on_resource_exhausted(clock::now()),
+            Event::DataDirEmpty => self.member.on_data_dir_empty(),
             Event::Fencing(event) => self.on_fencing_event(event),
             Event::Stop => self.begin_shutdown(),
         }

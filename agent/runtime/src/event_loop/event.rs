@@ -48,6 +48,8 @@ pub(crate) enum Event {
     RestartServer(bool),
     /// Probes fail because clients have used up a resource of the server.
     ResourceExhausted,
+    /// A start has failed, and the data directory is empty.
+    DataDirEmpty,
     Fencing(super::FencingEvent),
     /// The agent or its supervisor received SIGTERM.
     Stop,

@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use tracing::Instrument;
 
 use super::{Event, OrderCaller, Runtime};
+use crate::server::mount_guard::MountGuard;
 use crate::server::ops::Executor;
 use crate::server::{ops, primary_probe};
 
@@ -71,7 +72,9 @@ impl Runtime {
         let is_planned = is_rolling || self.member.state().stopped && !self.member.expects_shutdown();
         let min = if is_planned { CLUSTER_STOP_TIMEOUT } else { Duration::ZERO };
         let ending_epoch = self.member.writable_epoch().filter(|_| self.member.is_ending_writes());
-        Some(Executor { shared, engine, state, stop_timeout: self.config.stop_timeout().max(min), ending_epoch })
+        let leaving_epoch = self.member.writable_epoch().filter(|_| self.member.expects_shutdown());
+        let stop_timeout = self.config.stop_timeout().max(min);
+        Some(Executor { shared, engine, state, stop_timeout, ending_epoch, leaving_epoch })
     }
 
     fn run_op(&mut self, id: u64, op: member::Op) {
@@ -90,6 +93,7 @@ impl Runtime {
         let started = clock::now();
         let metrics = Arc::clone(&self.metrics);
         let metric_op = op.clone();
+        let mount_guard = (op == member::Op::Start).then(|| MountGuard::new(&self.config, &shared));
         spawn(async move {
             let outcome = executor.run(op, exited, superseded).await;
             let elapsed = clock::now().at_least_since(started);
@@ -106,6 +110,11 @@ impl Runtime {
                 _ => {}
             }
             tracing::info!(op = name, ms = elapsed.as_secs_f64() * 1000.0, ok, "Operation done");
+            if let Some(guard) = mount_guard.filter(|_| !ok)
+                && guard.is_data_dir_deleted().await
+            {
+                shared.send(Event::DataDirEmpty).await;
+            }
             shared.operation_counter.fetch_add(1, Ordering::Relaxed);
             shared.send(Event::Member(Box::new(member::Input::OpDone { id, outcome }))).await;
             shared.wake_probes.notify_waiters();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use regent_node::config::Config;
 use regent_node::state::data_mount::DataMount;
-use regent_supervisor::protocol::Hello;
+use regent_supervisor::protocol::{Hello, Job, Rpc, RpcReply};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -44,6 +44,12 @@ impl MountGuard {
     /// status should name that cause.
     pub(crate) async fn diagnose_missing_supervisor(&self) {
         self.check(None).await;
+    }
+
+    /// Whether the data directory is missing or empty, although its volume is mounted.
+    pub(crate) async fn is_data_dir_deleted(&self) -> bool {
+        let inspected = self.shared.host().call_supervisor(Rpc::Run(Job::Inspect), SLOW_CHECK_THRESHOLD).await;
+        matches!(inspected, Ok(RpcReply::Inspected { empty: true, has_new: false, .. })) && self.check(None).await
     }
 
     async fn check(&self, supervisor: Option<u64>) -> bool {

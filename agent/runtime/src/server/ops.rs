@@ -56,6 +56,8 @@ pub(crate) struct Executor {
     pub(crate) stop_timeout: Duration,
     /// The epoch that [`Op::Demote`] ends. Set only if the demotion is part of a shutdown.
     pub(crate) ending_epoch: Option<regent_core::Epoch>,
+    /// The epoch that a switchover ends because this member shuts down.
+    pub(crate) leaving_epoch: Option<regent_core::Epoch>,
 }
 
 impl Executor {
@@ -99,6 +101,7 @@ impl Executor {
             Op::Promote { required_acks, timeline } => self.promote(required_acks, timeline).await,
             Op::PrepareStop => self.prepare_stop().await,
             Op::Demote if let Some(epoch) = self.ending_epoch => self.end_writes(epoch).await,
+            Op::Demote if let Some(epoch) = self.leaving_epoch => self.demote_to_leave(epoch).await,
             Op::Demote => self.demote().await,
             Op::SoftFence => self.soft_fence().await,
             Op::Stop => self.apply_and_stop().await,

@@ -39,15 +39,16 @@ impl Executor {
             tracing::warn!(%error, "The shutdown terminates all client sessions");
         }
         self.stop().await?;
-        let mut position = self.engine.stopped_position(self.shared.host()).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "The final position cannot be read");
-            None
-        });
-        if let Some(Position::Postgres(wal)) = &mut position {
-            // The position is one byte into the shutdown checkpoint. Step back, because a restore can only reach a record boundary.
-            wal.lsn.0 -= 1;
+        Ok(self.stopped_position().await.map(last_record_boundary))
+    }
+
+    /// Has the last commits archived after a switchover's demotion. All hosts may be powering off, so that no successor appears.
+    pub(super) async fn demote_to_leave(&self, epoch: Epoch) -> Result<OpOutcome, EngineError> {
+        let outcome = self.demote().await?;
+        if let OpOutcome::Final { position: Some(position), .. } = &outcome {
+            self.notify_archiver(epoch, last_record_boundary(position.clone()), clock::wall_ms()).await;
         }
-        Ok(position)
+        Ok(outcome)
     }
 
     /// Makes MySQL or MariaDB read-only and returns the final position. The server first waits for all running commits, so
@@ -100,4 +101,12 @@ impl Executor {
             );
         }
     }
+}
+
+/// PostgreSQL's final position is one byte into the shutdown checkpoint, and a restore can only reach a record boundary.
+fn last_record_boundary(mut position: Position) -> Position {
+    if let Position::Postgres(wal) = &mut position {
+        wal.lsn.0 -= 1;
+    }
+    position
 }

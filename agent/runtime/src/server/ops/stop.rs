@@ -3,10 +3,10 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use regent_core::EngineKind;
 use regent_core::member::OpOutcome;
 use regent_core::settings::Acknowledge;
 use regent_core::state::SyncMode;
+use regent_core::{EngineKind, Position};
 use regent_engine::{Demoted, EngineError, Fault};
 use regent_proxyapi::DRAIN_BUDGET;
 use regent_supervisor::protocol::{Exited, Rpc, RpcReply};
@@ -32,13 +32,25 @@ impl Executor {
             self.shared.demotion_prepare_time.send_replace(Duration::ZERO);
             return Ok(OpOutcome::Done);
         }
+        let limit = self.state.borrow().settings.slow_step_timeout();
+        match self.engine.prepare_stop(limit).await {
+            Err(error) if error.fault == Fault::Timeout && self.needs_clean_shutdown() => {
+                let detail = format!("its checkpoint has not finished in {} s, and goes on: try again", limit.as_secs());
+                return Err(EngineError::new(error.doing, Fault::Refused, detail));
+            }
+            Err(error) => tracing::warn!(%error, "The demotion may be slow"),
+            Ok(()) => {}
+        }
         let started = Instant::now();
-        // The demotion follows even if this fails.
-        let prepared = self.engine.prepare_stop(self.shared.deadline(DEMOTE_TIMEOUT)).await;
-        let has_proxies = !self.shared.proxies.drain(drain_budget(started.elapsed())).await.is_empty();
+        let has_proxies = !self.shared.proxies.drain(DRAIN_BUDGET).await.is_empty();
         self.shared.preparation.cancel();
         self.shared.demotion_prepare_time.send_replace(if has_proxies { started.elapsed() } else { Duration::ZERO });
-        prepared.map(|()| OpOutcome::Done)
+        Ok(OpOutcome::Done)
+    }
+
+    /// Whether a kill would roll a switchover back. It leaves no final position, and no replica is known to have all writes.
+    fn needs_clean_shutdown(&self) -> bool {
+        self.engine.kind() == EngineKind::Postgres && self.state.borrow().sync.mode != SyncMode::Sync
     }
 
     pub(super) async fn demote(&self) -> Result<OpOutcome, EngineError> {
@@ -50,18 +62,20 @@ impl Executor {
             Demoted::StopIt => {
                 let host = self.shared.host();
                 let mode = self.engine.stop_mode();
-                // A kill leaves no final position. In `async` mode that rolls the switchover back, so wait as for a slow server.
-                let state = self.state.borrow().clone();
-                let limit = state.settings.deadline(DEMOTE_TIMEOUT, state.sync.mode == SyncMode::Async);
+                let is_patient = self.needs_clean_shutdown();
+                let limit = self.state.borrow().settings.deadline(DEMOTE_TIMEOUT, is_patient);
                 let limit = limit.max(self.shared.deadline(DEMOTE_TIMEOUT));
                 host.call_supervisor(Rpc::Stop { how: mode, kill_after_ms: millis(limit) }, limit + self.timeout()).await?;
-                let position = self.engine.stopped_position(host).await.unwrap_or_else(|error| {
-                    tracing::warn!(%error, "The final position cannot be read");
-                    None
-                });
-                Ok(OpOutcome::Final { position, stopped: true })
+                Ok(OpOutcome::Final { position: self.stopped_position().await, stopped: true })
             }
         }
+    }
+
+    pub(super) async fn stopped_position(&self) -> Option<Position> {
+        self.engine.stopped_position(self.shared.host()).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "The final position cannot be read");
+            None
+        })
     }
 
     pub(super) async fn soft_fence(&self) -> Result<OpOutcome, EngineError> {
@@ -126,13 +140,7 @@ pub(crate) async fn kill(shared: &Shared) -> Option<bool> {
     None
 }
 
-/// The time that proxies get to drain, after the preparation (such as a checkpoint) took `spent`. It is at most half of what
-/// remains of [`DEMOTE_TIMEOUT`]. The rest is for the demotion, and for the switchover target to catch up.
-fn drain_budget(spent: Duration) -> Duration {
-    DRAIN_BUDGET.min(DEMOTE_TIMEOUT.saturating_sub(spent) / 2)
-}
-
-/// The time left for the demotion, after the preparation and the proxy drain took `spent`. It is rounded down to whole seconds,
+/// The time left for the demotion, after the proxy drain took `spent`. It is rounded down to whole seconds,
 /// the unit of MySQL's lock timeout, so that a full second remains after the lock wait.
 fn demotion_deadline(spent: Duration) -> Duration {
     Duration::from_secs(REFUSAL_DEADLINE.saturating_sub(spent).as_secs()).clamp(MIN_DEMOTE_TIMEOUT, DEMOTE_TIMEOUT)
@@ -148,11 +156,10 @@ mod tests {
 
     #[test]
     fn proxy_drain_plus_mysql_lock_wait_fit_within_the_deadline_for_refusing_a_demotion() {
-        assert_eq!((drain_budget(Duration::ZERO), demotion_deadline(Duration::ZERO)), (DRAIN_BUDGET, DEMOTE_TIMEOUT));
-        for preparation in (0..=3000).step_by(100).map(Duration::from_millis) {
-            let spent = preparation + drain_budget(preparation);
+        assert_eq!(demotion_deadline(Duration::ZERO), DEMOTE_TIMEOUT);
+        for spent in (0..=100).map(|percent| DRAIN_BUDGET * percent / 100) {
             let lock_wait = demotion_deadline(spent) - Duration::from_secs(1);
-            assert!(spent + lock_wait <= REFUSAL_DEADLINE, "{preparation:?}");
+            assert!(spent + lock_wait <= REFUSAL_DEADLINE, "{spent:?}");
         }
     }
 }
