@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use regent_archive::Error;
 use regent_core::message::Role;
+use regent_core::state::Outcome;
 use regent_node::clock;
 use regent_node::state::final_position::{self, FinalPosition};
 use tokio::time::{Instant, sleep, timeout};
@@ -36,8 +37,9 @@ impl Archiver {
     pub(super) async fn upload_last_commits(&mut self) -> anyhow::Result<bool> {
         let Some(end) = self.final_position() else { return Ok(false) };
         let Some(view) = self.last_view.clone() else { return Ok(false) };
-        // Skip the upload if there is a later primary: it archives these commits, and the local files may have been replaced.
-        let is_current = (&view.cluster_id, view.life) == (&end.cluster_id, end.incarnation) && view.epoch <= end.epoch;
+        // Skip the upload if a later primary has served: it archives these commits, and the local files may have been replaced.
+        let has_successor = view.history.iter().any(|entry| entry.epoch > end.epoch && entry.outcome == Outcome::Served);
+        let is_current = (&view.cluster_id, view.life) == (&end.cluster_id, end.incarnation) && !has_successor;
         if is_current {
             let at = clock::from_unix_ms(end.at_ms).context("the final position has an invalid time")?;
             let primary = self.primary_info(&view, end.epoch, end.position, at);
@@ -65,7 +67,8 @@ impl Archiver {
         self.status.write().await;
     }
 
-    /// Waits for the local primary to stop. When all processes get SIGTERM at once, it still accepts writes for a moment.
+    /// Waits for the local primary to stop. When all processes get SIGTERM at once, it still accepts writes for a moment. A
+    /// replica may even be promoted in that moment.
     async fn await_primary_stop(&mut self) {
         let started = Instant::now();
         loop {
@@ -73,7 +76,7 @@ impl Archiver {
             let Ok(view) = self.fetch_view().await else { return };
             let me = view.named(&self.config.member.name).filter(|me| me.epoch == view.epoch && view.primary == Some(me.id));
             // Keep waiting while the member is leaving, because PostgreSQL's final position is read after the server has exited.
-            let is_expected = me.is_some_and(|me| me.leaving || (me.role == Role::Primary && (is_early || view.stopped)));
+            let is_expected = is_early || me.is_some_and(|me| me.leaving || (me.role == Role::Primary && view.stopped));
             if !is_expected || self.final_position().is_some() {
                 return;
             }
