@@ -1,17 +1,19 @@
 """No statement or login of an application's account gets a server killed or recloned."""
 
+import os
 import socket
 import struct
 import subprocess
 import time
 from contextlib import ExitStack, contextmanager
+from resource import RLIMIT_NOFILE, getrlimit, setrlimit
 
 import pytest
 from client import Client
 from commands import error_of, step, wait_for
 from host_cluster import SERVER, started
 from hosts import CLIENT
-from machine import POSTGRES
+from machine import ENGINE, POSTGRES
 
 # An unhealthy replica is killed after 26 s, and connections are counted every 30 s.
 HOLD_SECONDS = 35
@@ -42,7 +44,7 @@ HOARDS = (
     }
     if POSTGRES
     else {
-        "prepared-statements": ("".join(f"PREPARE s{n} FROM 'SELECT 1';\n" for n in range(17_000)), None),
+        "prepared-statements": ("".join(f"PREPARE s{n} FROM 'SELECT 1';\n" for n in range(17_000)), "prepared statements"),
         "locks": ("".join(f"DO GET_LOCK('l{n}', 0);\n" for n in range(30_000)), None),
         "temporary-space": (FILL_VOLUME, None),
     }
@@ -51,6 +53,8 @@ HOARDS = (
 
 @pytest.fixture(scope="module")
 def cluster():
+    # As under systemd. A server raises this to what it needs.
+    setrlimit(RLIMIT_NOFILE, (1024, getrlimit(RLIMIT_NOFILE)[1]))
     with started(3, volume_size="1g") as cluster:
         yield cluster
 
@@ -100,6 +104,22 @@ def test_one_session_uses_up_a_resource(cluster, hoard):
         for host in cluster.hosts:
             sessions.enter_context(open_session(cluster.client(host), statements))
         hold_and_expect(cluster, resource)
+
+
+if ENGINE == "mariadb":
+
+    def test_temporary_tables_use_up_the_open_files(cluster):
+        """Only its temporary tables have files of their own. Further sessions take the last descriptors."""
+        with unharmed(cluster) as primary, ExitStack() as sessions:
+            client, (server,) = cluster.client(primary), cluster.servers()[primary.number - 1]
+            limit = int(client.sql("SELECT @@open_files_limit"))
+            tables = "".join(f"CREATE TEMPORARY TABLE t{n} (a int) ENGINE=MyISAM;\n" for n in range(limit // 2))
+            sessions.enter_context(open_session(client, tables))
+            wait_for("the limit", lambda: len(os.listdir(f"/proc/{server}/fd")) > limit - 10)
+            for _ in range(20):
+                sessions.enter_context(open_session(client))
+            hold_and_expect(cluster, "open files")
+            assert cluster.view()["sync"]["mode"] == "sync"
 
 
 def test_sessions_use_up_the_connections(cluster):

@@ -20,8 +20,11 @@ pub enum Resource {
     Connections,
     Locks,
     Memory,
-    /// Threads, open files, prepared statements or transaction slots.
+    /// Threads, open files or transaction slots, as an error reports them. The cause may be outside the server.
     Handles,
+    /// The server has as many files open as it may.
+    Files,
+    PreparedStatements,
     TemporarySpace,
 }
 
@@ -37,7 +40,7 @@ impl Resource {
             (_, "53200") if says("shared memory") => Self::Locks,
             (_, "1206") => Self::Locks,
             (_, "53200" | "1037" | "1038" | "1041" | "3170" | "4081" | "4082") => Self::Memory,
-            (_, "53000" | "53400" | "1135" | "1461" | "1637") => Self::Handles,
+            (_, "53000" | "53400" | "1135" | "1637") => Self::Handles,
             _ if says("Cannot allocate memory") => Self::Memory,
             _ if says("could not fork") || says("Too many open files") => Self::Handles,
             _ => return None,
@@ -57,7 +60,9 @@ impl Resource {
             Self::Connections => "connection slots",
             Self::Locks => "lock table",
             Self::Memory => "memory",
-            Self::Handles => "threads, files or statement handles",
+            Self::Handles => "threads or handles",
+            Self::Files => "open files",
+            Self::PreparedStatements => "prepared statements",
             Self::TemporarySpace => "temporary space",
         }
     }
@@ -72,7 +77,7 @@ mod tests {
         for (detail, resource) in [
             ("out of shared memory (53200)", Some(Resource::Locks)),
             ("out of memory (53200)", Some(Resource::Memory)),
-            ("Can't create more than max_prepared_stmt_count statements (current value: 16382) (1461)", Some(Resource::Handles)),
+            ("Too many active concurrent transactions (1637)", Some(Resource::Handles)),
             ("could not open file \"global/pg_filenode.map\": No such file or directory (58P01)", None),
         ] {
             assert_eq!(Resource::lacking_in(&EngineError::new("probe", Fault::Server, detail)), resource, "{detail}");

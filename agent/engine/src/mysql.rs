@@ -322,6 +322,10 @@ impl Health for Mysql {
         crate::mysql_family::counters::read_counters(&self.admin_port, "performance_schema.processlist", sizes, &call).await
     }
 
+    async fn exhausted_resource(&self, deadline: Duration) -> Result<Option<crate::Resource>, EngineError> {
+        crate::mysql_family::holders::exhausted_resource(&self.status, deadline).await
+    }
+
     async fn resource_holders(&self, resource: crate::Resource, deadline: Duration) -> Result<Vec<String>, EngineError> {
         crate::mysql_family::holders::query(EngineKind::Mysql, &self.status, resource, deadline).await
     }

@@ -157,6 +157,10 @@ impl Health for Mariadb {
         crate::mysql_family::counters::read_counters(&self.binlog_target, "information_schema.PROCESSLIST", sizes, &call).await
     }
 
+    async fn exhausted_resource(&self, deadline: Duration) -> Result<Option<crate::Resource>, EngineError> {
+        crate::mysql_family::holders::exhausted_resource(&self.monitor, deadline).await
+    }
+
     async fn resource_holders(&self, resource: crate::Resource, deadline: Duration) -> Result<Vec<String>, EngineError> {
         if resource == crate::Resource::TemporarySpace {
             return super::temporary_space::holders(&self.client_target, deadline).await;

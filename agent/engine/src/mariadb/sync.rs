@@ -24,11 +24,14 @@ struct DumpThread {
 }
 
 async fn dump_threads(sql: &mut Session, call: &Call) -> Result<Vec<DumpThread>, EngineError> {
-    let query =
-        "SELECT id, user, IFNULL(state, '') AS state FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'";
-    let rows = sql.rows(call, query).await?;
+    let query = "SELECT id, user, command, state FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'";
+    let rows = match sql.rows(call, query).await {
+        Err(failed) if failed.number != 0 => sql.rows(call, clients::SHOW_PROCESSLIST).await?,
+        rows => rows?,
+    };
     Ok(rows
         .iter()
+        .filter(|row| row.text("command").starts_with("Binlog Dump"))
         .map(|row| {
             let state = row.text("state");
             let streaming = state.contains("sent all binlog") || state.contains("Sending binlog event");

@@ -14,6 +14,9 @@ use crate::error::EngineError;
 pub(crate) const IS_CLIENT: &str = "user NOT IN ('system user', 'event_scheduler', 'unauthenticated user', 'regent', 'regent_clone') \
     AND user <> 'regent_check' AND user NOT LIKE 'regent\\_m%' AND command NOT LIKE 'Binlog Dump%' AND command NOT IN ('Daemon', 'Killed')";
 
+/// Unlike a query of MariaDB's process list, it needs no temporary file. But it returns a row for every session.
+pub(crate) const SHOW_PROCESSLIST: &str = "SHOW PROCESSLIST";
+
 /// How long a running statement may take to send its reply.
 const REPLY_GRACE: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

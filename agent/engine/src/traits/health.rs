@@ -54,6 +54,11 @@ pub trait Health: Send + Sync {
     #[released_as(counts)]
     async fn server_counters(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError>;
 
+    /// The resource whose limit the server's own counters have reached. It needs no new connection.
+    async fn exhausted_resource(&self, _deadline: Duration) -> Result<Option<crate::Resource>, EngineError> {
+        Ok(None)
+    }
+
     /// Describes the sessions that hold most of `resource`. For temporary space it is empty unless they hold much of it.
     async fn resource_holders(&self, _resource: crate::Resource, _deadline: Duration) -> Result<Vec<String>, EngineError> {
         Ok(Vec::new())

@@ -32,6 +32,7 @@ impl Prober {
             if let Err(error) = &counts {
                 tracing::debug!(%error, "Cannot read the server's counters");
             }
+            self.shared.exhaustion.inspect_soon();
             // The probes cannot notice this, because slots are reserved for them.
             if counts.as_ref().is_ok_and(|counts| Resource::lacks_connections(self.engine.kind(), counts)) {
                 self.shared.exhaustion.record_lack(Resource::Connections);

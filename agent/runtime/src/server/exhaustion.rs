@@ -38,6 +38,11 @@ impl Exhaustion {
         error.and_then(Resource::lacking_in).into_iter().for_each(|resource| self.record_lack(resource));
     }
 
+    /// Has the server's counters compared with its limits.
+    pub(super) fn inspect_soon(&self) {
+        self.lacking.send_modify(|_| {});
+    }
+
     /// Sessions pile up behind any other shortage, so a lack of connections never hides one.
     pub(super) fn record_lack(&self, resource: Resource) {
         self.lacking.send_modify(|lacking| *lacking = lacking.filter(|_| resource == Resource::Connections).or(Some(resource)));
@@ -58,13 +63,13 @@ impl Prober {
         let mut lacking = self.shared.exhaustion.lacking.subscribe();
         let (mut holders, mut spared_until, mut since) = (None, Instant::now(), Instant::now());
         loop {
-            let next = async { drop(lacking.wait_for(Option::is_some).await) };
+            let next = async { drop(lacking.changed().await) };
             if holders.is_some() || Instant::now() < spared_until {
                 drop(timeout(QUIET_TIME, next).await);
             } else {
                 next.await;
             }
-            let resource = self.shared.exhaustion.take().filter(|_| self.shared.server_up.load(Relaxed));
+            let resource = self.lacking_resource().await;
             let known = holders.take().filter(|(before, _)| Some(*before) == resource).map(|(_, names)| names);
             if known.is_none() {
                 since = Instant::now();
@@ -82,6 +87,24 @@ impl Prober {
             }
             sleep(PERIOD).await;
         }
+    }
+
+    /// A server without a free file descriptor accepts no connection, and so returns no error that could name the cause.
+    async fn lacking_resource(&self) -> Option<Resource> {
+        let reported = self.shared.exhaustion.take();
+        if !self.shared.server_up.load(Relaxed) {
+            return None;
+        }
+        if !matches!(reported, None | Some(Resource::Connections | Resource::Handles)) {
+            return reported;
+        }
+        let counted = self.engine.exhausted_resource(self.deadline()).await.unwrap_or_default();
+        if counted != Some(Resource::Files) {
+            return reported.or(counted);
+        }
+        // The next probe may take a whole health budget to fail.
+        self.shared.exhaustion.inspect_soon();
+        counted
     }
 
     /// `None` if the clients' sessions are not the cause. A server that cannot answer keeps the holders that are `known`.
@@ -102,8 +125,8 @@ impl Prober {
 
 fn spares_server(resource: Resource, lacking_for: Duration) -> bool {
     match resource {
-        // At the connection limit the probes still pass, so one that fails has another cause.
-        Resource::Connections => false,
+        // The probes need neither, so one that fails has another cause.
+        Resource::Connections | Resource::PreparedStatements => false,
         Resource::Memory | Resource::Handles => lacking_for < UNATTRIBUTED_MAX,
         _ => true,
     }

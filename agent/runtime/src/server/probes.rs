@@ -184,6 +184,9 @@ impl Prober {
                 _ => self.engine.probe_connect(self.retry_deadline(self.deadline(), timed_out)).await,
             };
             timed_out = is_timeout(&result) && !(timed_out && kind == ProbeKind::Write);
+            if kind == ProbeKind::Connect && result.is_err() {
+                self.shared.exhaustion.inspect_soon();
+            }
             pings = if result.is_ok() { pings.checked_sub(1).unwrap_or(PINGS_PER_LOGIN) } else { 0 };
             self.record_result(kind.as_str(), started, result.as_ref().err()).await;
             if operation_count == self.shared.operation_counter.load(Ordering::Relaxed) {
