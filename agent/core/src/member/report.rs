@@ -228,6 +228,12 @@ impl Member {
         matches!(self.server, Server::Up(ServerMode::Demoting(_)))
     }
 
+    /// Whether a demotion is being prepared, or is running.
+    #[must_use]
+    pub fn is_handing_over(&self) -> bool {
+        matches!(self.goal, Goal::Demote { .. }) || self.is_demoting()
+    }
+
     /// How many members of the sync set stream from this server. `None` unless it is primary.
     #[must_use]
     pub fn sync_attached(&self) -> Option<u64> {

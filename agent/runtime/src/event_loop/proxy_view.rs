@@ -2,7 +2,7 @@
 
 use std::sync::PoisonError;
 
-use regent_core::member::{Input, Op, Output};
+use regent_core::member::{Input, Output};
 use regent_core::message::{Notice, NoticeKind, Order};
 use regent_core::{Clocks, ClusterState};
 use regent_proxyapi::Primary;
@@ -17,9 +17,6 @@ use crate::proxies::lossless::LosslessTracker;
 pub(super) struct ProxyView {
     /// Tracks which changes of primary lost no writes.
     lossless: LosslessTracker,
-    /// A demotion or its preparation is running. The flag is never seen cleared between the two, because one step of the state
-    /// machine both ends the preparation and starts the demotion.
-    demoting: bool,
     state_changed: bool,
     /// When this replica last received the primary's log.
     streamed_at: Option<Clocks>,
@@ -38,18 +35,13 @@ impl ProxyView {
             Input::Order { order: Order::Freeze { epoch, reach: Some(position), .. }, .. } => {
                 self.lossless.record_demotion(*epoch, position)
             }
-            Input::OpDone { .. } => self.demoting = false,
             _ => {}
         }
     }
 
     pub(super) fn note_output(&mut self, output: &Output) {
-        match output {
-            Output::Op { op: Op::PrepareStop | Op::Demote, .. } => self.demoting = true,
-            Output::Notice(Notice { epoch, what: NoticeKind::Vacated { position: Some(position), .. }, .. }) => {
-                self.lossless.record_demotion(*epoch, position);
-            }
-            _ => {}
+        if let Output::Notice(Notice { epoch, what: NoticeKind::Vacated { position: Some(position), .. }, .. }) = output {
+            self.lossless.record_demotion(*epoch, position);
         }
     }
 }
@@ -71,7 +63,7 @@ impl Runtime {
         let lag_changed = std::mem::replace(&mut self.proxy_view.published_lag_s, lag_s) != lag_s;
         let (shared, state) = (&self.shared, self.member.state());
         let resumed = shared.proxies.is_draining()
-            && !self.proxy_view.demoting
+            && !self.member.is_handing_over()
             && !shared.proxies.awaits_demotion()
             && self.member.may_write(now);
         let (state_changed, trust_changed) = (std::mem::take(&mut self.proxy_view.state_changed), shared.db_tls.take_changed());
