@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from cluster import PROGRAMS, Cluster
 from commands import run, wait_for_answer
-from machine import USER, Install, own_network
+from machine import ENGINE, USER, Install, own_network
 
 
 @pytest.fixture
@@ -68,9 +68,12 @@ def test_strict_commits_without_replicas(shop):
     shop.ctl("config", "set", "durability=strict")
     primary = shop.primary()
     # The agents run as root, so their probes and routers still get through.
-    rule = f"meta skuid {USER} tcp dport {primary.ports['database']} drop"
+    rule = f"meta skuid {USER} tcp dport {primary.ports['database']} {'reject with tcp reset' if ENGINE == 'mariadb' else 'drop'}"
     expect(shop.members, "")
     run("nft", f"table inet cut {{ chain output {{ type filter hook output priority 0; {rule}; }}; }}")
+    if ENGINE == "mariadb":
+        # Its commit returns if a replica reports that it has received it, so no data may get through.
+        expect(shop.members, "CommitsWaiting")
     with subprocess.Popen(shop.db.session(), stdin=subprocess.PIPE, text=True) as writer:
         try:
             writer.stdin.write("INSERT INTO t VALUES (1);\n")
