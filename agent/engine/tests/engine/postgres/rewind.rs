@@ -1,7 +1,7 @@
 //! Rewinding members whose histories have diverged.
 
 use regent_core::Position;
-use regent_engine::traits::{Health as _, Replication as _, SyncReplication as _, WalRecovery as _};
+use regent_engine::traits::{Health as _, Lifecycle as _, Replication as _, SyncReplication as _, WalRecovery as _};
 use regent_engine::{Donor, Fault, Host as _, SyncRule};
 use regent_supervisor::protocol::{Job, Rpc, RpcReply};
 
@@ -31,6 +31,8 @@ async fn diverged_cluster(name: &str) -> Cluster {
         write(replica.port, first).await;
     }
     cluster.primary = 1;
+    // Before version 16, a rewind is refused until the new primary has written a checkpoint.
+    cluster.members[1].engine.prepare_stop(TIMEOUT).await.expect("a checkpoint");
     cluster
 }
 
