@@ -7,7 +7,6 @@ import os
 import select
 import sys
 import time
-from collections import deque
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,15 +16,21 @@ CONTINUE = 1
 
 
 def delay_flushes(rules: seccomp.SyscallFilter, delay: Path) -> None:
-    waiting: deque[tuple[float, seccomp.Notification]] = deque()
+    """A signal restarts a waiting call, which no real flush allows. So the thread keeps its first deadline."""
+    due: dict[int, float] = {}
+    calls: dict[int, seccomp.Notification] = {}
     while True:
-        timeout = max(0, waiting[0][0] - time.monotonic()) if waiting else None
-        # A process may be killed while it waits.
+        first = min(calls, key=due.__getitem__, default=0)
+        timeout = max(0, due[first] - time.monotonic()) if calls else None
+        # The call was interrupted, or its thread killed.
         with suppress(RuntimeError):
-            if select.select([rules.get_notify_fd()], [], [], timeout)[0]:
-                waiting.append((time.monotonic() + float(delay.read_text() or 0), rules.receive_notify()))
-            elif waiting:
-                rules.respond_notify(seccomp.NotificationResponse(waiting.popleft()[1], 0, 0, CONTINUE))
+            if timeout == 0:
+                rules.respond_notify(seccomp.NotificationResponse(calls.pop(first), 0, 0, CONTINUE))
+                del due[first]
+            elif select.select([rules.get_notify_fd()], [], [], timeout)[0]:
+                call = rules.receive_notify()
+                calls[call.pid] = call
+                due.setdefault(call.pid, time.monotonic() + float(delay.read_text() or 0))
 
 
 if __name__ == "__main__":
