@@ -200,6 +200,22 @@ fn is_managed(specific: &str, name: &str) -> bool {
         || MANAGED_PREFIXES.iter().any(|prefix| name.starts_with(prefix) || prefix.starts_with(name))
 }
 
+/// The value of a MySQL or MariaDB option that is a whole number, or a size such as `2G`.
+#[must_use]
+pub fn parse_size(value: &str) -> Option<i128> {
+    let lower = value.trim().to_ascii_lowercase();
+    let digits = lower.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = ["", "k", "m", "g", "t", "p"].iter().position(|unit| *unit == lower[digits.len()..].trim_end_matches('b'))?;
+    Some(i128::from(digits.parse::<i64>().ok()?) << (10 * unit))
+}
+
+/// Whether the `running` value is another number than `wanted`. Rounding to a block size does not count, and neither do zero and
+/// negative values, which often let the server choose.
+#[must_use]
+pub fn is_adjusted(wanted: i128, running: &str) -> bool {
+    wanted > 0 && running.parse::<u64>().is_ok_and(|running| (i128::from(running) - wanted).abs() * 100 > wanted)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

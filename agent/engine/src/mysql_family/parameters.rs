@@ -64,10 +64,8 @@ fn variable(option: &str) -> String {
 /// An option's value as SQL. `SET` accepts neither quoted numbers nor sizes such as `2G`.
 fn expression(name: &str, value: &str) -> String {
     let lower = value.trim().to_ascii_lowercase();
-    let digits = lower.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = ["", "k", "m", "g", "t", "p"].iter().position(|unit| *unit == lower[digits.len()..].trim_end_matches('b'));
-    match (digits.parse::<i64>(), unit) {
-        (Ok(number), Some(unit)) => (i128::from(number) << (10 * unit)).to_string(),
+    match server_settings::parse_size(value) {
+        Some(number) => number.to_string(),
         _ if lower.parse::<f64>().is_ok_and(f64::is_finite) || lower.parse::<bool>().is_ok() => lower,
         // At startup, the flags that are not named have their defaults.
         _ if name == "optimizer_switch" && !lower.contains("default") => literal(&format!("default,{value}")),
@@ -92,6 +90,22 @@ async fn set_global(
         }
         result => result,
     }
+}
+
+/// Whether the server has kept its number `before` instead of taking `wanted`. It then only warns, as MariaDB does when the buffer
+/// pool cannot grow beyond its size at startup.
+async fn was_ignored(
+    session: &mut Session,
+    call: &Call,
+    name: &str,
+    before: &RunningParameter,
+    wanted: Option<&String>,
+) -> Result<bool, SqlError> {
+    let Some(wanted) = wanted.and_then(|value| server_settings::parse_size(value)) else { return Ok(false) };
+    let row =
+        session.row(call, &format!("SELECT @@warning_count AS warnings, @@GLOBAL.{name} AS value")).await?.unwrap_or_default();
+    let is_unchanged = before.value.as_deref() == Some(row.text("value"));
+    Ok(row.number("warnings") > Some(0) && is_unchanged && server_settings::is_adjusted(wanted, row.text("value")))
 }
 
 impl Administrator {
@@ -163,9 +177,9 @@ impl Administration for Administrator {
                 None => false,
                 // `SET PERSIST` would win at a restart too.
                 Some(running) if running.persisted.is_some() => true,
-                Some(_) => match set_global(&mut session, &call, &name, values.get(&name), "").await {
+                Some(running) => match set_global(&mut session, &call, &name, values.get(&name), "").await {
                     Err(failed) if session.is_broken() || failed.number == 0 => return Err(failed.into()),
-                    result => result.is_ok(),
+                    result => result.is_ok() && !was_ignored(&mut session, &call, &name, running, values.get(&name)).await?,
                 },
             };
             unapplied.extend((!is_applied).then_some(option));

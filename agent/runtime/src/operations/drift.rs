@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use regent_core::EngineKind;
+use regent_core::server_settings::{is_adjusted, parse_size};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -18,6 +19,7 @@ enum Kind {
     FilesChanged,
     Persisted,
     ChangedAtRuntime,
+    Adjusted,
     MembersDiffer,
 }
 
@@ -64,9 +66,17 @@ fn of_member(engine: EngineKind, version: u64, status: &Status, witness: bool) -
             found.push((Kind::Persisted, format!("{statement} sets {name} to '{value}' on this member only")));
         } else if let Some(value) = parameter.running.as_ref().filter(|_| parameter.changed_at_runtime) {
             found.push((Kind::ChangedAtRuntime, format!("SET GLOBAL changed {name} to '{value}', until the next restart")));
+        } else if let Some((desired, running)) = adjusted(parameter).filter(|_| engine != EngineKind::Postgres) {
+            found.push((Kind::Adjusted, format!("{name} is set to {desired}, but the server runs with {running}")));
         }
     }
     found
+}
+
+/// The desired and the running number, if they differ. MySQL and MariaDB clamp a number that PostgreSQL would refuse.
+fn adjusted(parameter: &Parameter) -> Option<(&str, &str)> {
+    let (desired, running) = (parameter.desired.as_deref()?, parameter.running.as_deref()?);
+    (!parameter.pending_restart && is_adjusted(parse_size(desired)?, running)).then_some((desired, running))
 }
 
 fn differences<'a>(table: &'a Table<'_>, members: &'a [&str]) -> impl Iterator<Item = String> + 'a {
@@ -84,6 +94,20 @@ fn differences<'a>(table: &'a Table<'_>, members: &'a [&str]) -> impl Iterator<I
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clamped_number_is_drift_but_a_rounded_one_is_not() {
+        let drift = |desired: &str, running: &str| {
+            let parameter = Parameter { desired: Some(desired.into()), running: Some(running.into()), ..Parameter::default() };
+            let status = Status { parameters: Some([("size".to_owned(), parameter)].into()), ..Status::default() };
+            of_member(EngineKind::Mariadb, 0, &status, false)
+        };
+        assert_eq!(
+            drift("256M", "67108864"),
+            [(Kind::Adjusted, "size is set to 256M, but the server runs with 67108864".into())]
+        );
+        assert_eq!([drift("1000000", "999424"), drift("1", "ON"), drift("-1", "151")], [[], [], []]);
+    }
 
     #[test]
     fn parameter_on_one_member_differs_and_a_silent_member_is_unknown() {
