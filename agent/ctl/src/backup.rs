@@ -1,12 +1,13 @@
 //! `regentctl backup`: lists backups, shows their status, or starts one.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
 use regent_client::Method;
 use regent_core::Reason;
 use regent_core::backup::{BackupStatus, backup_member};
 use regent_core::message::ServerStatus;
+use regent_core::serving::Serving;
 use regent_core::view::{ClusterView, MemberView};
 use serde_json::{Value, json};
 
@@ -17,6 +18,9 @@ use crate::tables;
 
 /// An archiver counts as stopped if its report is overdue by this much.
 const REPORT_GRACE: SignedDuration = SignedDuration::from_secs(60);
+
+/// How long a new primary's archiver may take to read the repository.
+const SCAN_WAIT: Duration = Duration::from_secs(15);
 
 /// How long `regentctl list` waits for the backup summary.
 const SUMMARY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -72,10 +76,30 @@ async fn request_backup<'v>(
     }
 }
 
-/// Fetches the status of the primary's archiver.
+/// Fetches the status of the primary's archiver, once that has read the repository. Until then its list of backups is empty.
 async fn fetch_status(client: &Client, view: &ClusterView) -> Result<BackupStatus, Failure> {
+    let deadline = Instant::now() + SCAN_WAIT;
+    loop {
+        let status = ask_primary(client, view).await?;
+        if status.archives || find_problem(&status, Timestamp::now()).is_some() {
+            return Ok(status);
+        }
+        if !Serving::of(view).ok || Instant::now() + Duration::from_millis(500) > deadline {
+            return Err(unknown_backups("the primary's archiver has not read the repository"));
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+fn unknown_backups(cause: &str) -> Failure {
+    Failure::Refused(Reason::Unavailable.tag(format!(
+        "the backups are unknown, because {cause}: `regent repository histories` on a member's host lists them without a primary"
+    )))
+}
+
+async fn ask_primary(client: &Client, view: &ClusterView) -> Result<BackupStatus, Failure> {
     let primary = view.members.iter().find(|member: &&MemberView| Some(member.id) == view.primary);
-    let primary = primary.ok_or_else(|| Failure::Refused(format!("no writable primary: {}", view.status)))?;
+    let primary = primary.ok_or_else(|| unknown_backups(&format!("there is no writable primary ({})", view.status)))?;
     // Try the connected member first: it may be the primary, whose advertised address may be unreachable from here.
     if let Ok(status) = client.get::<BackupStatus>("/backups").await
         && (status.member == primary.name || status.member.is_empty() && status.archives)
@@ -96,7 +120,7 @@ fn format_summary(status: &BackupStatus, now: Timestamp) -> String {
         |ms: u64| Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(0)).ok().map(|at| format_age(now.duration_since(at)));
     let has_failed = status.drill.as_ref().is_some_and(|drill| !drill.error.is_empty());
     let restorable = status.restorable_ms.and_then(ago).map_or_else(
-        || "nothing can be restored yet".to_owned(),
+        || if is_unread(status) { "unknown" } else { "nothing can be restored yet" }.to_owned(),
         |age| format!("{} up to {age} ago", if has_failed { "archived" } else { "restorable" }),
     );
     let base = status.newest().and_then(|base| ago(base.at_ms)).map(|age| format!("newest base backup {age} ago"));
@@ -136,9 +160,6 @@ fn find_problem(status: &BackupStatus, now: Timestamp) -> Option<String> {
     if report_age.as_secs().saturating_sub_unsigned(status.interval_s) > REPORT_GRACE.as_secs() {
         return Some(format!("NO REPORT for {}: `regent archive` is not running on the primary", format_age(report_age)));
     }
-    if !status.archives && status.trouble.is_empty() {
-        return Some("the WAL or binlog is not archived yet".to_owned());
-    }
     Some(status.trouble.clone()).filter(|error| !error.is_empty())
 }
 
@@ -152,7 +173,16 @@ fn format_recovery_window(status: &BackupStatus) -> String {
         (_, at) => format!("  about {}", time(at)),
     });
     let spans: Vec<String> = spans.collect();
-    if spans.is_empty() { "Nothing can be restored yet.".to_owned() } else { format!("Can be restored:\n{}", spans.join("\n")) }
+    match spans.is_empty() {
+        true if is_unread(status) => "What can be restored is unknown.".to_owned(),
+        true => "Nothing can be restored yet.".to_owned(),
+        false => format!("Can be restored:\n{}", spans.join("\n")),
+    }
+}
+
+/// Whether the archiver may not have read the repository.
+fn is_unread(status: &BackupStatus) -> bool {
+    status.bases.is_empty() && (!status.archives || !status.trouble.is_empty())
 }
 
 /// Formats an age as `4 s`, `12 min`, `5 h` or `3 days`.
@@ -195,6 +225,7 @@ mod tests {
         );
         status.at_ms = 999_000_000;
         assert!(format_summary(&status, now).contains("NO REPORT for 16 min"));
-        assert!(find_problem(&BackupStatus { at_ms: 999_999_000, ..BackupStatus::default() }, now).is_some());
+        let unread = BackupStatus { at_ms: 999_999_000, trouble: "access denied".to_owned(), ..BackupStatus::default() };
+        assert_eq!(format_summary(&unread, now), "backups: unknown, 0 B, access denied");
     }
 }
