@@ -182,6 +182,30 @@ tests:
         expr: 'ALERTS{alertname="RegentReplicaBroken", alertstate="firing"}'
         exp_samples:
           - { labels: 'ALERTS{alertname="RegentReplicaBroken", alertstate="firing", cluster="c", member="c-1", namespace="shop", severity="warning"}', value: 1 }
+  - name: RegentReplicaBroken, when a replica keeps its role and receives nothing
+    interval: 15s
+    input_series:
+      - { series: 'regent_role{namespace="shop",cluster="c",member="c-1",role="replica"}', values: '1x44' }
+      - { series: 'regent_health{namespace="shop",cluster="c",member="c-1",what="has_all_data"}', values: '1x4 0x40' }
+      - { series: 'regent_role{namespace="shop",cluster="c",member="c-2",role="witness"}', values: '1x44' }
+      - { series: 'regent_health{namespace="shop",cluster="c",member="c-2",what="has_all_data"}', values: '0x44' }
+    promql_expr_test:
+      - eval_time: 4m
+        expr: 'ALERTS{alertname="RegentReplicaBroken", alertstate="firing"}'
+        exp_samples:
+          - { labels: 'ALERTS{alertname="RegentReplicaBroken", alertstate="firing", cluster="c", member="c-1", namespace="shop", severity="warning"}', value: 1 }
+  - name: RegentServerCrashing, when a server crashes for the third time
+    interval: 15s
+    input_series:
+      - { series: 'regent_server_crashes_total{namespace="shop",cluster="c",member="c-1"}', values: '0x40 1x4 2x4 3x10' }
+    promql_expr_test:
+      - eval_time: 12m
+        expr: 'ALERTS{alertname="RegentServerCrashing", alertstate="firing"}'
+        exp_samples: []
+      - eval_time: 14m
+        expr: 'ALERTS{alertname="RegentServerCrashing", alertstate="firing"}'
+        exp_samples:
+          - { labels: 'ALERTS{alertname="RegentServerCrashing", alertstate="firing", cluster="c", member="c-1", namespace="shop", severity="warning"}', value: 1 }
   - name: RegentDataDiffer, when a replica holds other data than the primary
     interval: 15s
     input_series:

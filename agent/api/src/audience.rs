@@ -43,6 +43,7 @@ fn is_public(path: &[String]) -> bool {
         (_, "certificate") => "signed_by believes",
         (_, "line") => "cluster",
         ("capture", "slots") => "name",
+        ("health", _) => "reason",
         ("builds", _) => "version commit",
         ("servers", _) => "anchors pin database_ca",
         ("/cluster", "sync") => "mode floor",

@@ -1,9 +1,9 @@
 //! Decides which health check paths return 200.
 //!
 //! `/primary` returns 200 only while the database reports that it is writable *and* the member holds a lease of the newest epoch.
-//! A replica is healthy while it runs and streams, but not while its replication is stopped for a failover, or it is detached or
-//! recloning.
+//! A replica's checks follow its [`Health`].
 
+use regent_core::health::Health;
 use regent_core::message::{Role, ServerStatus};
 use regent_core::state::{Phase, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
@@ -78,8 +78,11 @@ impl Check {
             }
         }
         let primary = is_primary(member, cluster);
-        let replicates = is_replica(member) && lag.is_none_or(|lag| lag.allows(member));
-        let replica = replicates && !member.draining;
+        let health = Health::of(member, cluster);
+        let streams = query.get("replication_state").is_none() || health.streaming.is_yes();
+        let is_wanted = member.role == Role::Replica && streams && lag.is_none_or(|lag| lag.allows(member));
+        let replica = is_wanted && health.readable.is_yes();
+        let replicates = is_wanted && member.server == ServerStatus::Running && !health.is_stale();
         let in_sync = member.in_sync_set && cluster.sync.mode == SyncMode::Sync;
         Ok(match self {
             Self::Primary => primary,
@@ -106,9 +109,4 @@ pub(crate) fn is_primary(member: &MemberView, cluster: &ClusterView) -> bool {
         && member.epoch == cluster.epoch
         && cluster.primary == Some(member.id)
         && !matches!(cluster.phase, None | Some(Phase::Vacated { .. }))
-}
-
-/// Whether the server of `member` runs and receives from the primary.
-pub(crate) fn is_replica(member: &MemberView) -> bool {
-    member.role == Role::Replica && member.server == ServerStatus::Running
 }

@@ -1,5 +1,6 @@
 //! Patroni-compatible JSON, extended with Regent's own fields.
 
+use regent_core::health::{Health, json_with_health};
 use regent_core::message::{Role, ServerStatus};
 use regent_core::serving::Serving;
 use regent_core::state::{HistoryEntry, SyncMode};
@@ -8,7 +9,7 @@ use regent_core::{EngineKind, MemberId};
 use serde_json::{Value, json};
 
 use crate::backend::ServerFacts;
-use crate::health::{is_primary, is_replica};
+use crate::health::is_primary;
 
 /// The JSON of `/patroni` and of every health path; Regent's own fields are under `regent`.
 pub(crate) fn member_json(member: &MemberView, cluster: &ClusterView, facts: &ServerFacts) -> Value {
@@ -20,6 +21,7 @@ pub(crate) fn member_json(member: &MemberView, cluster: &ClusterView, facts: &Se
         "patroni": { "version": env!("CARGO_PKG_VERSION"), "scope": cluster.name, "name": member.name },
         "regent": member,
     });
+    body["regent"]["health"] = json!(Health::of(member, cluster));
     let fields = body.as_object_mut().expect("made as an object above");
     let mut set = |name: &str, value: Value| {
         if !value.is_null() {
@@ -33,7 +35,7 @@ pub(crate) fn member_json(member: &MemberView, cluster: &ClusterView, facts: &Se
     if cluster.paused {
         set("pause", json!(true));
     }
-    if is_replica(member) {
+    if is_streaming(member, cluster) {
         set("replication_state", json!("streaming"));
         if in_sync(member, cluster) {
             set("sync_standby", json!(true));
@@ -41,7 +43,7 @@ pub(crate) fn member_json(member: &MemberView, cluster: &ClusterView, facts: &Se
         }
     }
     if primary {
-        let replicas = cluster.members.iter().filter(|other| other.id != member.id && is_replica(other));
+        let replicas = cluster.members.iter().filter(|other| other.id != member.id && is_streaming(other, cluster));
         set("replication", replicas.map(|replica| replication(replica, cluster)).collect());
     }
     body
@@ -51,7 +53,7 @@ pub(crate) fn member_json(member: &MemberView, cluster: &ClusterView, facts: &Se
 /// `api_url`, `host`, `port` and `timeline`. Two fields differ from Patroni's: `role` is `primary` instead of `leader`, and an
 /// unknown `lag` is null.
 fn cluster_json(view: &ClusterView) -> Value {
-    let mut body = json!(view);
+    let mut body = json_with_health(view);
     body["serving"] = json!(Serving::of(view));
     body["scope"] = json!(view.name);
     if view.paused {
@@ -59,7 +61,7 @@ fn cluster_json(view: &ClusterView) -> Value {
     }
     for (member, fields) in view.members.iter().zip(body["members"].as_array_mut().into_iter().flatten()) {
         let (host, port) = host_port(&member.database_address);
-        fields["state"] = json!(if is_replica(member) { "streaming" } else { state(member.server) });
+        fields["state"] = json!(if is_streaming(member, view) { "streaming" } else { state(member.server) });
         fields["api_url"] = json!(format!("http://{}/patroni", member.api_address));
         fields["host"] = json!(host);
         fields["port"] = json!(port);
@@ -92,6 +94,11 @@ pub(crate) fn find_member(view: &ClusterView, text: &str) -> Option<MemberId> {
         view.members.iter().find(|member| member.id == id)
     };
     by_name.or_else(by_id).map(|member| member.id)
+}
+
+/// Patroni's clients, and the controllers of older releases, take `streaming` to mean that a replica has all data.
+fn is_streaming(member: &MemberView, cluster: &ClusterView) -> bool {
+    member.role == Role::Replica && Health::of(member, cluster).has_all_data.is_yes()
 }
 
 fn in_sync(member: &MemberView, cluster: &ClusterView) -> bool {

@@ -4,8 +4,9 @@
 use serde::{Deserialize, Serialize};
 
 pub use crate::compat::names::backup::*;
+use crate::health::Health;
 use crate::ids::MemberId;
-use crate::message::{Role, ServerStatus};
+use crate::message::Role;
 use crate::position::Position;
 use crate::view::{ClusterView, MemberView};
 
@@ -270,7 +271,7 @@ impl std::str::FromStr for UpgradeStep {
 pub fn backup_member(view: &ClusterView) -> Option<MemberId> {
     let healthy = |member: &&MemberView| {
         member.role == Role::Replica
-            && member.server == ServerStatus::Running
+            && Health::of(member, view).has_all_data.is_yes()
             && member.why_not.is_empty()
             && member.standing.is_empty()
     };
@@ -280,6 +281,7 @@ pub fn backup_member(view: &ClusterView) -> Option<MemberId> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::message::ServerStatus;
 
     #[test]
     fn backup_runs_on_healthy_replica_and_falls_back_to_primary() {

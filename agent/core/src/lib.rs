@@ -30,6 +30,7 @@ pub mod coordinator;
 pub mod counts;
 pub mod declared;
 pub mod errant;
+pub mod health;
 pub mod ids;
 pub mod lease;
 pub mod lineage;

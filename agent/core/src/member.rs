@@ -139,6 +139,12 @@ pub struct Member {
     stalls: health_policy::StallState,
     /// When the replication connection was closed: see [`crate::message::Report::stream_closed`].
     stream_closed_at: Option<Clocks>,
+    /// When the last message from the primary arrived, or this member was told to follow it.
+    last_received: Option<Clocks>,
+    /// When the last freeze was ordered, even if this member refused it.
+    freeze_ordered_at: Option<Clocks>,
+    /// The last order was the freeze of a forced failover, or the promotion that followed it.
+    accepts_loss: bool,
     silent_primary: silent_primary::SilentPrimary,
     outage: outage::OutageClock,
     pub(crate) status: Option<(Clocks, ServerFacts)>,
@@ -206,6 +212,8 @@ pub(crate) struct RunningOp {
     pub(crate) started_at: Clocks,
     /// The member's newest epoch when the operation began.
     pub(crate) epoch: Epoch,
+    /// [`Member::accepts_loss`] when the operation began.
+    pub(crate) accepts_loss: bool,
 }
 
 impl Member {
@@ -257,6 +265,9 @@ impl Member {
             health: Health::default(),
             stalls: health_policy::StallState::default(),
             stream_closed_at: None,
+            last_received: None,
+            freeze_ordered_at: None,
+            accepts_loss: false,
             silent_primary: silent_primary::SilentPrimary::default(),
             outage: outage::OutageClock::default(),
             status: None,

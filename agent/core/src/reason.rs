@@ -72,8 +72,8 @@ reasons! {
         "Start or repair a replica. With `strict` durability, `regentctl config set durability=sync` allows commits without one.";
     ProbeFailing: "The primary fails a health probe, such as the test write.",
         "Check its disk, its load and the server log.";
-    ReplicaDisconnected: "A PostgreSQL replica could follow the primary, but is not streaming.",
-        "Check the replication password, and read the replica's server log.";
+    ReplicaDisconnected: "A replica is not connected to the primary's server.",
+        "Check the database port and the replication password, and read the replica's server log.";
     AgentAborted: "The agent exited with status 70, because it could not continue safely.",
         "Read the logged reason. systemd or the kubelet restarts the agent.";
     ClusterStopped: "The cluster was stopped with `regentctl stop`.",
@@ -206,6 +206,24 @@ reasons! {
         "Stop Regent on the one whose writes you give up. Save its rows, remove it, and join it again.";
     ResourceExhausted: "Clients have used up the server's connections, locks, memory, files or temporary space. Regent does not restart it.",
         "End the sessions that the message names, or raise the server's limit.";
+    ApplierStopped: "A replica does not apply what it has received. Regent restarts the applier, or reclones the replica.",
+        "If it persists, remove the cause that the message names, such as a full disk.";
+    RecloneNeeded: "A replica's data must be replaced, or are being replaced.",
+        "Wait for the clone. It starts when a primary serves and the replica has left the sync set.";
+    ServerCrashing: "The server has crashed repeatedly, so other replicas are preferred for promotion.",
+        "Read the server's output in the supervisor log. `regentctl reclone` replaces damaged data.";
+    ServerNotRunning: "The member's server is stopped, starting or does not answer.",
+        "Wait for its start, or read the supervisor log.";
+    NotReplicating: "The member is the primary or a witness, or does not follow the current primary yet.",
+        "If a replica stays so, read why in `regentctl list`.";
+    NotInSyncSet: "No commit waits for this replica, so it may lack acknowledged writes.",
+        "Wait until it has caught up.";
+    NotACandidate: "The replica is tagged `nofailover`, is delayed, or is being removed.",
+        "Remove the tag if it should be promoted.";
+    TablesWithoutKey: "Large tables have no primary key. A replica may scan them once for each changed row, which delays a failover.",
+        "Add primary keys: see docs/operate/schema-changes.md.";
+    SubscriptionAsynchronous: "A PostgreSQL subscription confirms rows before a replica has them, and Regent cannot alter it.",
+        "Run `ALTER SUBSCRIPTION … SET (synchronous_commit = on)`.";
 }
 
 impl Reason {

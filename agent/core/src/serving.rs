@@ -5,10 +5,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Reason;
 use crate::message::ServerStatus;
 use crate::state::{Phase, SyncMode};
 use crate::view::{ClusterView, MemberView};
+use crate::{MemberId, Reason};
 
 /// Whether a write would succeed. If so, the string fields are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +75,20 @@ impl Serving {
     }
 }
 
+/// The coordinator's status while it has nothing to do.
+pub(crate) fn serves(primary: MemberId) -> String {
+    format!("{primary} serves")
+}
+
+/// Corrects the coordinator's status, which says that the primary serves even while its commits block.
+pub fn correct_status(view: &mut ClusterView) {
+    let Some(rest) = view.primary.and_then(|primary| view.status.strip_prefix(&serves(primary))) else { return };
+    let serving = Serving::of(view);
+    if !serving.ok && serving.message != view.status {
+        view.status = serving.message + rest.find("; ").map_or("", |next| &rest[next..]);
+    }
+}
+
 fn check_cluster(view: &ClusterView) -> CheckResult {
     if view.stopped {
         return Err((Reason::ClusterStopped, "the cluster is stopped".to_owned()));
@@ -126,4 +140,23 @@ fn lacks_replicas(view: &ClusterView) -> bool {
     };
     let at_most = view.sync.members.len().saturating_sub(view.members.iter().filter(is_down).count()) as u64;
     view.sync.mode == SyncMode::Sync && view.sync.attached.unwrap_or(at_most) < u64::from(view.sync.required_acks)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unwritable_primary_is_not_said_to_serve() {
+        let mut view = ClusterView {
+            primary: Some(MemberId(1)),
+            leader: Some(MemberId(1)),
+            phase: Some(Phase::Serving),
+            members: vec![MemberView { id: MemberId(1), name: "db1".to_owned(), age_ms: Some(0), ..MemberView::default() }],
+            status: "m1 serves; m2 is joining".to_owned(),
+            ..ClusterView::default()
+        };
+        correct_status(&mut view);
+        assert_eq!(view.status, "the primary db1 is not writable; m2 is joining");
+    }
 }

@@ -1,21 +1,14 @@
 //! `regentctl list`.
 
 use futures_util::future::join_all;
+use regent_core::health::json_with_health;
 use regent_core::serving::Serving;
 use regent_core::view::ClusterView;
-use serde::Serialize;
 
 use crate::args::Output;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::{backup, tables};
-
-#[derive(Serialize)]
-struct Listing<'a> {
-    #[serde(flatten)]
-    view: &'a ClusterView,
-    serving: &'a Serving,
-}
 
 pub(crate) async fn run(client: &Client, must_serve: bool, output: Output) -> Result<(), Failure> {
     let mut view = client.cluster().await?;
@@ -24,9 +17,9 @@ pub(crate) async fn run(client: &Client, must_serve: bool, output: Output) -> Re
     }
     let serving = Serving::of(&view);
     let backups = if output == Output::Table { backup::summary_line(client).await } else { None };
-    crate::print_status(output, "/cluster", &Listing { view: &view, serving: &serving }, || {
-        tables::cluster(&view) + &backups.unwrap_or_default()
-    })?;
+    let mut listing = json_with_health(&view);
+    listing["serving"] = serde_json::json!(serving);
+    crate::print_status(output, "/cluster", &listing, || tables::cluster(&view) + &backups.unwrap_or_default())?;
     if must_serve && !serving.ok {
         return Err(Failure::Refused(tables::not_serving(&serving)));
     }

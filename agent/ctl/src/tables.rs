@@ -3,6 +3,7 @@
 use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table};
 use regent_core::backup::BaseStatus;
+use regent_core::health::Health;
 use regent_core::message::{Role, ServerStatus};
 use regent_core::serving::Serving;
 use regent_core::state::{HistoryEntry, Outcome, Phase, SyncMode};
@@ -65,20 +66,13 @@ pub(crate) fn headline(view: &ClusterView) -> String {
     if let Some(to) = &view.switchover {
         line.push_str(&format!("  switchover {to}"));
     }
-    let status = coordinator_status(view, &serving);
-    if !status.is_empty() {
-        line.push_str(&format!("\n{status}"));
+    if !view.status.is_empty() && view.status != serving.message {
+        line.push_str(&format!("\n{}", view.status));
     }
-    if !serving.ok && serving.message != view.status {
+    if !serving.ok {
         line.push_str(&format!("\n{}\nhint: {}", not_serving(&serving), serving.remedy));
     }
     line
-}
-
-/// The coordinator's status. It says that a primary serves even while commits block, so that part is then omitted.
-fn coordinator_status(view: &ClusterView, serving: &Serving) -> String {
-    let false_claim = view.primary.filter(|_| !serving.ok).map(|primary| format!("{} serves", name(view, primary)));
-    view.status.split("; ").filter(|part| Some(*part) != false_claim.as_deref()).collect::<Vec<_>>().join("; ")
 }
 
 /// Why a write would fail, with the reason code.
@@ -240,10 +234,19 @@ fn member_row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
         Cell::new(member.position.as_deref().unwrap_or_default()),
         number_cell(lag),
         number_cell(member.lease_ms.map(|ms| milliseconds(ms as f64)).unwrap_or_default()),
-        // A degraded cluster keeps its sync set, but no commit waits for it.
-        Cell::new(if member.in_sync_set && view.sync.mode != SyncMode::Degraded { "yes" } else { "" }),
+        Cell::new(sync_state(member, view)),
         Cell::new(&reason).fg(if reason.is_empty() { Color::Reset } else { Color::Yellow }),
     ]
+}
+
+fn sync_state(member: &MemberView, view: &ClusterView) -> &'static str {
+    match Health::of(member, view).has_all_data.known() {
+        // A degraded cluster keeps its sync set, but no commit waits for it.
+        _ if !member.in_sync_set || view.sync.mode == SyncMode::Degraded => "",
+        Some(true) => "yes",
+        Some(false) => "no",
+        None => "unknown",
+    }
 }
 
 /// Formats an amount of WAL in bytes, or of binlog in transactions.
@@ -292,8 +295,7 @@ mod tests {
 
     #[test]
     fn degraded_cluster_shows_no_synchronous_replica() {
-        let replica = MemberView { in_sync_set: true, ..MemberView::default() };
-        let mut view = ClusterView { members: vec![replica], ..ClusterView::default() };
+        let mut view = ClusterView { members: vec![synchronous_replica()], ..ClusterView::default() };
         view.sync.mode = SyncMode::Sync;
         assert!(cluster(&view).contains(" yes "));
         view.sync.mode = SyncMode::Degraded;
@@ -301,16 +303,14 @@ mod tests {
     }
 
     #[test]
-    fn unwritable_primary_is_not_said_to_serve() {
-        let view = ClusterView {
-            primary: Some(MemberId(1)),
-            phase: Some(Phase::Serving),
-            members: vec![MemberView { id: MemberId(1), name: "db1".to_owned(), ..MemberView::default() }],
-            status: "db1 serves; db2 is joining".to_owned(),
-            ..ClusterView::default()
-        };
-        let text = headline(&view);
-        assert!(text.contains("NOT SERVING") && !text.contains("db1 serves"), "{text}");
-        assert!(text.contains("\ndb2 is joining\n"), "{text}");
+    fn synchronous_replica_that_does_not_apply_is_not_shown_as_in_sync() {
+        let why_not = regent_core::Reason::ApplierStopped.tag("error 1005");
+        let mut view = ClusterView { members: vec![MemberView { why_not, ..synchronous_replica() }], ..ClusterView::default() };
+        view.sync.mode = SyncMode::Sync;
+        assert!(cluster(&view).contains(" no  "), "{}", cluster(&view));
+    }
+
+    fn synchronous_replica() -> MemberView {
+        MemberView { role: Role::Replica, server: ServerStatus::Running, in_sync_set: true, ..MemberView::default() }
     }
 }

@@ -2,12 +2,18 @@
 
 use crate::error_text::without_values;
 
-/// MySQL and MariaDB errors whose cause is this server or this moment, and not the transaction: a full or failing disk, lack of
-/// memory, locks, a shutdown or a killed thread, a read-only server, a damaged relay log, an errant GTID, and the failure of
-/// another worker.
-const LOCAL_ERRORS: &[u64] =
-    &[3, 1021, 1026, 1030, 1114, 1037, 1038, 1041, 1205, 1213, 1053, 1317, 1927, 1290, 1594, 1595, 13121, 1950, 1756, 1964, 3030];
-/// The same for PostgreSQL, whose log has no error codes.
+/// MySQL and MariaDB applier errors that a retry can cure.
+const TRANSIENT_ERRORS: &[u64] = &[
+    3, 1021, 1026, 1030, 1114, 1180, 1595, 1598, // A full or failing disk
+    23, 1004, 1016, 1037, 1038, 1041, 1135, 1206, 1637, // No memory, files, threads or undo slots
+    1205, 1213, 1613, 1614, 1689, // Locks
+    1053, 1317, 1927, 1969, 3024, // A shutdown, a killed thread or a time limit
+    1290, 1836, // A read-only server
+    1756, 1964, 3030, // The failure of another worker
+];
+/// Errors that need a reclone although the transaction is not at fault: a damaged relay log, and an errant GTID.
+const REPLICA_ERRORS: [u64; 3] = [1594, 13121, 1950];
+/// The transient errors of PostgreSQL, whose log has no error codes.
 const LOCAL_MESSAGES: [&str; 4] = ["No space left", "Input/output error", "out of memory", "Permission denied"];
 
 /// A transaction that the server has received whole, and cannot apply.
@@ -20,10 +26,15 @@ pub struct FailedTransaction {
     pub error: String,
 }
 
+/// Whether an applier would stop at this error again, so that the replica needs a reclone. That is assumed of every unknown error.
+pub(crate) fn is_permanent(number: u64) -> bool {
+    number != 0 && !TRANSIENT_ERRORS.contains(&number)
+}
+
 impl FailedTransaction {
     /// Whether an applier error with this number can be the transaction's fault.
     pub(crate) fn can_cause(number: u64) -> bool {
-        number != 0 && !LOCAL_ERRORS.contains(&number)
+        is_permanent(number) && !REPLICA_ERRORS.contains(&number)
     }
 
     pub(crate) fn new(id: &str, error: &str) -> Self {

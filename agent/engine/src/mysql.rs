@@ -286,6 +286,11 @@ impl Health for Mysql {
         Ok(())
     }
 
+    async fn schema_hazards(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        let call = Call::new("find tables without a key", deadline);
+        crate::mysql_family::keyless_tables::warning(&mut self.admin_port.connect(&call).await?, &call).await.map(Vec::from_iter)
+    }
+
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("open a connection", deadline);
         let mut session = self.client_port.connect(&call).await?;
@@ -553,6 +558,26 @@ impl BinlogReplication for Mysql {
     async fn failed_transaction(&self, deadline: Duration) -> Result<Option<FailedTransaction>, EngineError> {
         let call = Call::new("find the failed transaction", deadline);
         state::failed_transaction(&mut *self.status.lock(&call).await?, &call).await
+    }
+
+    async fn failed_applier(&self, deadline: Duration) -> Result<Option<FrozenState>, EngineError> {
+        let call = Call::new("read the applied position", deadline);
+        Ok(state::State::read(&mut *self.control(&call).await?, &call).await?.failed_applier())
+    }
+
+    async fn discard_relay_logs(&self, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("discard the relay logs", deadline);
+        Ok(self.control(&call).await?.run(&call, "STOP REPLICA; RESET REPLICA ALL").await?)
+    }
+
+    async fn purge_binlogs(
+        &self,
+        bytes: u64,
+        is_spare: &(dyn for<'p> Fn(&'p Position) -> bool + Sync),
+        deadline: Duration,
+    ) -> Result<u64, EngineError> {
+        let call = Call::new("purge binlogs", deadline);
+        crate::mysql_family::binlog_purge::purge(&mut self.admin_port.connect(&call).await?, &call, bytes, is_spare).await
     }
 
     async fn binlog_start(&self, deadline: Duration) -> Result<Option<Position>, EngineError> {

@@ -1,5 +1,6 @@
 //! Code shared by MySQL and MariaDB.
 
+pub(crate) mod binlog_purge;
 pub(crate) mod binlog_tail;
 pub(crate) mod blockers;
 pub(crate) mod clients;
@@ -14,6 +15,7 @@ pub(crate) mod events;
 pub(crate) mod exact_json;
 pub(crate) mod external_files;
 pub(crate) mod holders;
+pub(crate) mod keyless_tables;
 pub(crate) mod lock_diagnosis;
 pub(crate) mod log_retention;
 pub(crate) mod parameters;

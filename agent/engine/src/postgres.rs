@@ -289,6 +289,10 @@ impl Health for Postgres {
         self.report_latent_problems(Call::new("inspect the databases", deadline)).await
     }
 
+    async fn schema_hazards(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        self.subscription_warning(Call::new("find asynchronous subscriptions", deadline)).await.map(Vec::from_iter)
+    }
+
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
         let target = self.status.target().clone().tcp_only();
         target.connect(Call::new("open a connection", deadline)).await?.run("SELECT 1").await

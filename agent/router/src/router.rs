@@ -77,6 +77,8 @@ pub struct RouterHandle {
     table: Arc<watch::Sender<Arc<RouteTable>>>,
     proxy_headers: Arc<ProxyHeaders>,
     workers: Arc<WorkerPool>,
+    /// The read-only port's open and accepted connections.
+    readers: Option<(prometheus::IntGauge, prometheus::IntCounter)>,
 }
 
 impl RouterOptions {
@@ -164,7 +166,8 @@ impl Router {
         let read_write = serve(read_write, port(PortKind::ReadWrite, "read_write"));
         let read_only_address = read_only.map(|opened| serve(opened, port(PortKind::ReadOnly, "read_only")));
         tracing::info!(%read_write, read_only = ?read_only_address, "The router is listening");
-        let handle = RouterHandle { table: Arc::new(sender), proxy_headers, workers };
+        let readers = read_only_address.map(|_| metrics.port("read_only")).map(|port| (port.open, port.accepted));
+        let handle = RouterHandle { table: Arc::new(sender), proxy_headers, workers, readers };
         Ok(Self { handle, read_write, read_only: read_only_address, stop, tasks })
     }
 
@@ -259,6 +262,11 @@ impl RouterHandle {
     /// with [`RouterOptions::tells_origins`], or clients could forge a header.
     pub fn set_proxy_protocol_servers(&self, servers: BTreeSet<String>) {
         self.proxy_headers.set(servers);
+    }
+
+    /// Whether the read-only port has a connection, or has accepted one since the call that last updated `seen`.
+    pub fn has_readers(&self, seen: &mut u64) -> bool {
+        self.readers.as_ref().is_some_and(|(open, accepted)| std::mem::replace(seen, accepted.get()) != *seen || open.get() > 0)
     }
 
     #[must_use]

@@ -1,5 +1,6 @@
 //! The agent's part in backups, restores, major upgrades and CDC.
 
+mod binlog_purge;
 pub(crate) mod cdc;
 pub(crate) mod log_retention;
 pub(crate) mod restore;

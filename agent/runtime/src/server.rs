@@ -4,6 +4,7 @@ pub(crate) mod clone_stream;
 pub(crate) mod commit_throttle;
 pub(crate) mod counters;
 pub(crate) mod cpu_saturation;
+pub(crate) mod crashes;
 pub(crate) mod dead_clients;
 pub(crate) mod drain;
 pub(crate) mod errant;

@@ -68,6 +68,9 @@ pub(crate) struct Shared {
     pub(crate) draining: watch::Sender<bool>,
     /// The cause of the server's last unexpected exit.
     pub(crate) crash_reason: watch::Sender<String>,
+    pub(crate) crashes: crate::server::crashes::Crashes,
+    /// See [`regent_engine::traits::Health::schema_hazards`].
+    pub(crate) schema_hazards: watch::Sender<Vec<String>>,
     /// Set if the server is older than its data, and no reclone will fix that.
     pub(crate) downgrade_warning: watch::Sender<Option<String>>,
     /// Why other members cannot connect to this server.
@@ -216,7 +219,12 @@ impl Shared {
         self.has_old_data.swap(false, Ordering::Relaxed)
     }
 
+    pub(crate) fn health_of(&self, member: &MemberView) -> regent_core::health::Health {
+        regent_core::health::Health::of(member, &self.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner).1)
+    }
+
     pub(crate) fn record_reclone(&self) {
+        self.crashes.forget();
         self.has_old_data.store(true, Ordering::Relaxed);
         self.record_rejoin("reclone");
     }

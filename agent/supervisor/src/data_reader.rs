@@ -1,4 +1,4 @@
-//! Reads from the running server's files, for cache warming. It has its own thread, so a slow disk delays no other request.
+//! Reads from the running server's files. It has its own thread, so a slow disk delays no other request.
 
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -28,7 +28,11 @@ impl DataReader {
         let (send, results) = sync_channel(1);
         crate::thread::start("reader", move || {
             for (ticket, request) in queue {
-                let _ = send.send((ticket, read(&data_dir, &request).map(|bytes| RpcReply::Said { words: hex::encode(bytes) })));
+                let words = match request {
+                    DataRead::SaveRelayLogs => crate::relay::save(&data_dir).map(|saved| saved.display().to_string()),
+                    request => read(&data_dir, &request).map(hex::encode),
+                };
+                let _ = send.send((ticket, words.map(|words| RpcReply::Said { words })));
                 main_waker.wake();
             }
         })?;

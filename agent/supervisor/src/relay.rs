@@ -16,8 +16,8 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
 
 use regent_sys::fs::{self, OpenOptions};
 
@@ -70,6 +70,20 @@ pub fn repair(data_dir: &Path) -> Result<usize, Error> {
         removed += 1;
     }
     Ok(removed)
+}
+
+/// Links the relay logs of MySQL or MariaDB into `<data>.unapplied-N`, so that they outlast a purge. Nothing removes that directory.
+pub(crate) fn save(data_dir: &Path) -> Result<PathBuf, Error> {
+    let owner = fs::metadata(data_dir).map_err(Error::path("inspect", data_dir))?;
+    let name = |number: u32| PathBuf::from(format!("{}.unapplied-{number}", data_dir.display()));
+    let saved = (1..u32::MAX).map(name).find(|path| !path.exists()).unwrap_or_default();
+    fs::create_dir_with_mode(&saved, 0o700).map_err(Error::path("create", &saved))?;
+    for log in list_logs(data_dir)? {
+        fs::hard_link(data_dir.join(&log), saved.join(&log)).map_err(Error::path("link a relay log into", &saved))?;
+    }
+    fs::lchown(&saved, Some(owner.uid()), Some(owner.gid())).map_err(Error::path("change the owner of", &saved))?;
+    sync_dir(&saved)?;
+    saved.parent().map_or(Ok(()), sync_dir).map(|()| saved)
 }
 
 /// Empty if the file does not exist.

@@ -116,13 +116,22 @@ groups:
           runbook: docs/operate/monitoring.md#alerts
       - alert: RegentReplicaBroken
         expr: >-
-          max by (namespace, cluster, member) (regent_role{role=~"detached|frozen"}) == 1
+          (max by (namespace, cluster, member) (regent_role{role=~"detached|frozen"}) == 1
+          or max by (namespace, cluster, member) (regent_role{role="replica"}) == 1
+          and min by (namespace, cluster, member) (regent_health{what="has_all_data"}) == 0)
           unless on (namespace, cluster) regent_stopped == 1
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} is not replicating"
           description: "`regentctl list` shows the reason."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: RegentServerCrashing
+        expr: sum by (namespace, cluster, member) (increase(regent_server_crashes_total[10m])) > 2.5
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the server of {{ $labels.member }} keeps crashing"
+          description: The server's own output is in the log of the database container.
           runbook: docs/operate/monitoring.md#alerts
       - alert: RegentDataDiffer
         expr: max by (namespace, cluster, member) (regent_verify_differences) > 0

@@ -48,8 +48,8 @@ pub async fn view(host: IpAddr, port: u16, trust: &Trust) -> Result<View, AgentE
 
 /// Like [`view`], but with full messages instead of reason codes if the agent accepts one of `tokens`.
 pub(crate) async fn detailed_view(host: IpAddr, port: u16, trust: &Trust, tokens: &[String]) -> Result<View, AgentError> {
-    let view = serde_json::from_value(with_serving(read(host, port, trust, "/cluster", tokens).await?));
-    view.map(View::mark_unreachable).map_err(|error| AgentError::Broken { address: host.to_string(), why: error.to_string() })
+    View::from_reply(&with_serving(read(host, port, trust, "/cluster", tokens).await?))
+        .map_err(|error| AgentError::Broken { address: host.to_string(), why: error.to_string() })
 }
 
 /// Adds the `serving` field (whether a write would succeed) to a `GET /cluster` reply of an older agent, which lacks it.

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 pub use crate::compat::cluster_members::*;
 use regent_core::Reason;
+use regent_core::health::Health;
+use regent_core::message::{self, ServerStatus};
 use regent_core::serving::Serving;
-use regent_core::view::VolumeView;
+use regent_core::view::{ClusterView, VolumeView};
 use serde::Deserialize;
 
 /// The fields of an agent's `GET /cluster` reply that the controller uses.
@@ -52,7 +54,7 @@ pub struct Member {
     /// The version as the server prints it; empty if unknown.
     #[serde(default)]
     pub version: String,
-    /// `streaming` for a replica that is replicating.
+    /// `streaming` for a replica that has all data.
     #[serde(default)]
     pub state: String,
     /// The state of its server; `witness` if it has none.
@@ -80,6 +82,12 @@ pub struct Member {
 
 /// The state of a replica whose agent is unreachable.
 const UNREACHABLE: &str = "silent";
+/// The state of a replica that has all data.
+const STREAMING: &str = "streaming";
+/// The state of a replica that clients may read from, although it may lack data.
+const READABLE: &str = "readable";
+/// The state of a running replica that has neither property.
+const STALE: &str = "stale";
 
 /// The value of a pod's role label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +131,11 @@ impl Member {
         self.server == "witness"
     }
 
+    /// Whether it is a replica that streams from the primary, and applies what it receives.
+    pub(crate) fn is_current_replica(&self) -> bool {
+        self.state == STREAMING
+    }
+
     /// Whether it is a voter and reachable.
     pub(crate) fn is_reachable_voter(&self) -> bool {
         self.standing.is_empty() && !Reason::MemberUnreachable.is_in(&self.why_not)
@@ -135,10 +148,28 @@ impl Member {
 }
 
 impl View {
+    /// Reads a `GET /cluster` reply. A replica's state comes from its [`Health`], because an older agent calls every running
+    /// replica `streaming`.
+    pub(crate) fn from_reply(reply: &serde_json::Value) -> serde_json::Result<Self> {
+        let mut view = Self::deserialize(reply)?;
+        let Ok(cluster) = ClusterView::deserialize(reply) else { return Ok(view.mark_unreachable()) };
+        for (member, reported) in view.members.iter_mut().zip(&cluster.members) {
+            let state = match Health::of(reported, &cluster) {
+                _ if reported.role != message::Role::Replica || reported.server != ServerStatus::Running => continue,
+                health if !health.reachable.is_yes() => UNREACHABLE,
+                health if health.has_all_data.is_yes() => STREAMING,
+                health if health.readable.is_yes() => READABLE,
+                _ => STALE,
+            };
+            state.clone_into(&mut member.state);
+        }
+        Ok(view)
+    }
+
     /// Replaces the stale `streaming` state of unreachable replicas. Agents keep reporting a member's last known state.
     #[must_use]
     pub fn mark_unreachable(mut self) -> Self {
-        let is_stale = |member: &&mut Member| member.state == "streaming" && Reason::MemberUnreachable.is_in(&member.why_not);
+        let is_stale = |member: &&mut Member| member.is_current_replica() && Reason::MemberUnreachable.is_in(&member.why_not);
         for member in self.members.iter_mut().filter(is_stale) {
             UNREACHABLE.clone_into(&mut member.state);
         }
@@ -189,7 +220,7 @@ impl View {
 
     /// Whether the cluster tolerates a failure without its witness. `desired` is the StatefulSet's replica count.
     pub(crate) fn can_drop_witness(&self, desired: i32) -> bool {
-        let has_copy = |member: &&Member| Some(member.id) == self.primary || member.state == "streaming";
+        let has_copy = |member: &&Member| Some(member.id) == self.primary || member.is_current_replica();
         desired >= 3 && self.members.iter().filter(has_copy).filter(|member| member.is_reachable_voter()).count() >= 3
     }
 
@@ -208,7 +239,9 @@ impl View {
 
     /// Whether the pod belongs in the replica Service.
     pub(crate) fn is_readable_replica(&self, pod: &str) -> bool {
-        self.members.iter().any(|member| member.name == pod && member.state == "streaming" && !member.draining)
+        self.members
+            .iter()
+            .any(|member| member.name == pod && [STREAMING, READABLE].contains(&&*member.state) && !member.draining)
     }
 
     /// The roles of `pods` (name and UID). `target` is the UID that the primary Service points to. Without a view, no pod is
@@ -230,7 +263,7 @@ impl View {
     pub fn evictable(&self, set: &str, first: i32, replicas: i32) -> i32 {
         let ordinals = first..first.saturating_add(replicas);
         let in_range = |member: &&Member| member.ordinal(set).is_some_and(|ordinal| ordinals.contains(&ordinal));
-        let has_copy = |member: &&Member| Some(member.id) == self.primary || member.state == "streaming";
+        let has_copy = |member: &&Member| Some(member.id) == self.primary || member.is_current_replica();
         let copies = self.members.iter().filter(in_range).filter(has_copy).count();
         let is_intact =
             i32::try_from(copies).is_ok_and(|copies| copies >= replicas) && self.witness().is_none_or(Member::is_reachable_voter);
@@ -261,7 +294,32 @@ impl View {
 
 #[cfg(test)]
 mod tests {
+    use regent_core::view::MemberView;
+
     use super::*;
+
+    #[test]
+    fn disconnected_replica_is_no_copy_and_leaves_the_read_service_once_it_misses_writes() {
+        let view_with = |why_not: String| {
+            let member = |id, role| MemberView {
+                id: regent_core::MemberId(id),
+                name: format!("shop-{id}"),
+                role,
+                server: ServerStatus::Running,
+                lag: Some(7),
+                ..MemberView::default()
+            };
+            let probes = [regent_core::health::receiver_probe(None)].into();
+            let members =
+                vec![member(0, message::Role::Primary), MemberView { why_not, probes, ..member(1, message::Role::Replica) }];
+            let mut reply = serde_json::json!(ClusterView { primary: Some(members[0].id), members, ..ClusterView::default() });
+            reply["members"][1]["state"] = "streaming".into();
+            View::from_reply(&reply).unwrap()
+        };
+        let (brief, lasting) = (view_with(String::new()), view_with(Reason::ReplicaDisconnected.tag("not connected")));
+        assert_eq!([&brief, &lasting].map(|view| view.evictable("shop", 0, 2)), [0, 0]);
+        assert_eq!([&brief, &lasting].map(|view| view.is_readable_replica("shop-1")), [true, false]);
+    }
 
     fn view(primary: u64, leader: Option<u64>) -> View {
         let member =

@@ -388,7 +388,7 @@ pub(super) fn running_primary(view: &View) -> Option<&str> {
 
 /// The pods of the streaming replicas and of the running primary.
 pub(super) fn synced_pods(view: &View) -> impl Iterator<Item = &str> {
-    let replicas = view.members.iter().filter(|member| member.state == "streaming").map(|member| member.name.as_str());
+    let replicas = view.members.iter().filter(|member| member.is_current_replica()).map(|member| member.name.as_str());
     replicas.chain(running_primary(view))
 }
 

@@ -1,13 +1,14 @@
 //! Gauges derived from the status at each scrape. Unknown values are absent, never zero.
 
-use prometheus::{Error, GaugeVec, IntGauge, IntGaugeVec, Registry};
+use prometheus::{Error, GaugeVec, IntCounter, IntGauge, IntGaugeVec, Registry};
 use regent_core::EngineKind;
+use regent_core::health::Health;
 use regent_core::message::{Role, ServerStatus};
 use regent_core::serving::Serving;
 use regent_core::state::SyncMode;
 use regent_core::view::{ClusterView, MemberView};
 
-use super::register::{gauges, int_gauge, int_gauges};
+use super::register::{counter, gauges, int_gauge, int_gauges};
 use crate::health::is_primary;
 
 const BUILD_LABELS: [&str; 2] = ["version", "commit"];
@@ -32,6 +33,8 @@ pub struct MemberMetrics {
     commit_delay: GaugeVec,
     estimated_failover: GaugeVec,
     candidate: IntGauge,
+    health: IntGaugeVec,
+    crashes: IntCounter,
     sync_members: IntGauge,
     sync_attached: GaugeVec,
     sync_required: IntGauge,
@@ -79,6 +82,13 @@ impl MemberMetrics {
                 "Estimated time without writes if this replica took over now; absent if it is no candidate.",
             )?,
             candidate: int_gauge(registry, "regent_candidate", "Whether this member is eligible for promotion.")?,
+            health: int_gauges(
+                registry,
+                "regent_health",
+                "What this member can be relied on for; absent if unknown.",
+                &["what"],
+            )?,
+            crashes: counter(registry, "regent_server_crashes_total", "Times that the running database server crashed.")?,
             sync_members: int_gauge(registry, "regent_sync_members", "Replicas in the sync set.")?,
             sync_attached: optional(
                 "regent_sync_attached",
@@ -148,7 +158,7 @@ impl MemberMetrics {
         set_optional(&self.lag_seconds, seconds(member.lag_ms));
         set_optional(&self.commit_delay, member.commit_delay_us.map(|us| us as f64 / 1e6));
         set_optional(&self.estimated_failover, seconds(member.estimated_failover_ms));
-        self.candidate.set(i64::from(member.role != Role::Witness && member.why_not.is_empty()));
+        self.observe_health(member, cluster);
         self.paused.set(i64::from(cluster.paused));
         self.stopped.set(i64::from(cluster.stopped));
         let vacated = matches!(cluster.phase, Some(regent_core::state::Phase::Vacated { .. }));
@@ -166,6 +176,21 @@ impl MemberMetrics {
         }
         self.observe_sync(cluster);
         self.observe_serving(member, cluster);
+    }
+
+    pub fn count_crash(&self) {
+        self.crashes.inc();
+    }
+
+    fn observe_health(&self, member: &MemberView, cluster: &ClusterView) {
+        let health = Health::of(member, cluster);
+        // A healthy primary counts as a candidate too, and the alert `RegentNoCandidate` relies on that.
+        let is_healthy_primary = member.role == Role::Primary && member.why_not.is_empty();
+        self.candidate.set(i64::from(health.promotable.is_yes() || is_healthy_primary));
+        self.health.reset();
+        for (what, is_yes) in health.answers().into_iter().filter_map(|(what, answer)| Some((what, answer.known()?))) {
+            self.health.with_label_values(&[what]).set(i64::from(is_yes));
+        }
     }
 
     fn observe_serving(&self, member: &MemberView, cluster: &ClusterView) {

@@ -24,7 +24,7 @@ pub struct Candidate {
     /// Its last reported apply lag. A promotion takes about as long.
     pub lag_s: u64,
     /// Set if some replica could not replicate from this server, because this server is unreachable or its version is too new.
-    /// Also set if this server's system tables come from a newer server version.
+    /// Also set if this server's system tables come from a newer server version, or if it keeps crashing.
     pub outruns: bool,
     /// The number of the primary's CDC slots that it has synchronized. Unsynchronized slots are lost if it is promoted.
     pub copies: u64,

@@ -135,6 +135,7 @@ impl Coordinator {
             // member is then probably at fault.
             let is_reachable = |id: &MemberId| self.address_problem(*id).is_none();
             let outruns = outruns || (!is_reachable(id) && replacement.answers.keys().any(is_reachable));
+            let outruns = outruns || (replacement.target != Some(*id) && self.keeps_crashing(*id));
             (
                 *id,
                 Candidate {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::choice::enough_answers;
 use super::{Coordinator, Output};
+use crate::health::Problems;
 use crate::ids::MemberId;
 use crate::message::{Order, Report, Role, ServerStatus};
 use crate::retry::{self, Policy};
@@ -45,7 +46,7 @@ impl Coordinator {
                         "{} serves without a synchronous replica: acknowledged writes have no second copy",
                         primary.member
                     ),
-                    _ => format!("{} serves", primary.member),
+                    _ => crate::serving::serves(primary.member),
                 };
                 self.move_leadership(now, primary.member);
             }
@@ -196,6 +197,7 @@ impl Coordinator {
             let counts = any_replica || self.state.sync.members.contains(&id);
             let report = self.fresh_report(now, id)?;
             let streams = report.receiver.is_some_and(|receiver| receiver.connected);
+            let streams = streams && !Problems::parse(&report.trouble).forbid_switchover();
             let stays = !self.state.retiring.contains(&id) && !report.leaving;
             let is_ready = !info.witness && stays && !info.tags.nofailover && counts && report.role == Role::Replica && streams;
             (is_ready && report.epoch == primary.epoch && self.address_problem(id).is_none()).then_some(id)

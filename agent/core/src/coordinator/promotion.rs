@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::replacement::{Replacement, Stage, millis};
 use super::{Coordinator, Output};
 use crate::ids::{Epoch, MemberId, Nonce};
-use crate::message::Order;
+use crate::message::{Ineligible, Order};
 use crate::position::Position;
 use crate::state::{Applied, Command, PromotionDecision, PromotionReason, Rejection, SyncMode};
 use crate::time::Clocks;
@@ -47,6 +47,13 @@ impl Coordinator {
         known.saturating_add(estimated)
     }
 
+    /// The most that a replica of this epoch has received and `candidate` lacks. The primary may have died before it reported that.
+    fn received_beyond(&self, candidate: &Position) -> u64 {
+        let reports = self.reports.values().map(|last| &last.report);
+        let stuck = reports.filter(|report| report.epoch == self.state.epoch && report.unapplied.is_some_and(|count| count > 0));
+        stuck.filter_map(|report| candidate.missing_from(report.position.as_ref()?)).max().unwrap_or(0)
+    }
+
     pub(super) fn propose_promotion(
         &mut self,
         now: Clocks,
@@ -63,7 +70,7 @@ impl Coordinator {
         let answer = replacement.answers.get(&member);
         let origin = answer.map_or_else(|| report.origin.clone(), |timed| timed.answer.origin.clone());
         let may_lose = forced || self.state.sync.mode == SyncMode::Async;
-        let lost = if may_lose { self.estimated_loss(now, &min_position) } else { 0 };
+        let lost = if may_lose { self.estimated_loss(now, &min_position).max(self.received_beyond(&min_position)) } else { 0 };
         let restart = member == replacement.former_primary;
         let reason = match (restart, forced) {
             (true, _) => PromotionReason::Restart,
@@ -73,6 +80,10 @@ impl Coordinator {
         let version_note =
             self.version_conflict(member, replacement.former_primary).map(|note| format!("; {note}")).unwrap_or_default();
         let loss_note = if forced { self.describe_loss(now, replacement.former_primary, &min_position) } else { String::new() };
+        let loss_note = match answer.and_then(|timed| timed.answer.unfit.as_ref()) {
+            Some(Ineligible::For(reason)) if forced => format!("{loss_note}; {member}: {reason}"),
+            _ => loss_note,
+        };
         let promotion = PromotionDecision {
             member,
             epoch: replacement.epoch,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Coordinator;
+use crate::health::Problems;
 use crate::ids::{MemberId, Nonce};
 use crate::message::{Report, Role};
 use crate::position::Position;
@@ -36,6 +37,12 @@ impl Coordinator {
     /// A table with known incorrect rows, according to the member's last report.
     pub(super) fn mismatched_table(&self, member: MemberId) -> Option<&str> {
         self.reports.get(&member)?.report.verify.as_ref()?.wrong_table()
+    }
+
+    /// Whether the member's server has crashed repeatedly. That becomes a warning once it has stayed up for a while.
+    pub(super) fn keeps_crashing(&self, member: MemberId) -> bool {
+        let Some(LastReport { report, .. }) = self.reports.get(&member) else { return false };
+        report.warnings.iter().chain([&report.trouble]).any(|message| Problems::parse(message).crashing)
     }
 
     /// The member's last reported problem, but only if it says that the member's server address is unreachable.

@@ -15,6 +15,7 @@ impl Member {
             self.watch_start(now);
             self.watch_drain(now);
             self.watch_silent_primary(now);
+            self.watch_stream(now);
             self.update_receiver_sync_version();
             self.check_incarnation();
             self.handle_mismatch();
@@ -67,7 +68,8 @@ impl Member {
             }
             _ => {}
         }
-        self.running_op = Some(RunningOp { id: self.last_op_id, op: op.clone(), started_at: now, epoch: self.record.newest });
+        let (id, epoch, accepts_loss) = (self.last_op_id, self.record.newest, self.accepts_loss);
+        self.running_op = Some(RunningOp { id, op: op.clone(), started_at: now, epoch, accepts_loss });
         self.outputs.push_back(Output::Op { id: self.last_op_id, op });
     }
 

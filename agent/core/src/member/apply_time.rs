@@ -35,6 +35,7 @@ pub(super) struct ApplyTime {
     progress: VecDeque<(Clocks, Backlog)>,
     byte_rate: Option<f64>,
     estimate: Option<Duration>,
+    stalled: Duration,
 }
 
 impl ApplyTime {
@@ -53,6 +54,12 @@ impl ApplyTime {
         if backlog.is_none_or(|backlog| backlog.pending == 0) {
             self.progress.clear();
         }
+        self.stalled = self.progress.back().map_or(Duration::ZERO, |(since, _)| now.at_least_since(*since));
+    }
+
+    /// For how long the applier has had a backlog without advancing.
+    pub(super) fn stalled(&self) -> Duration {
+        self.stalled
     }
 
     fn on_progress(&mut self, now: Clocks, backlog: Backlog) -> Duration {

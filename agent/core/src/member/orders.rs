@@ -36,10 +36,16 @@ impl Member {
 
     pub(super) fn on_order(&mut self, now: Clocks, token: u64, order: Order) {
         let refusal = self.order_refusal(&order);
+        self.freeze_ordered_at = matches!(order, Order::Freeze { .. }).then_some(now);
         if let Some(reason) = refusal {
             self.outputs.push_back(Output::Answer { token, answer: Answer::Refused { reason } });
             return;
         }
+        self.accepts_loss = match order {
+            Order::Freeze { forced, .. } => forced,
+            Order::Promote { .. } => self.accepts_loss,
+            _ => false,
+        };
         match order {
             Order::Freeze { ballot, epoch, reach, .. } => self.on_freeze_order(token, ballot, epoch, reach),
             Order::Follow { ballot, epoch, primary, sync_version, in_sync_set, primary_holds, donor } => {
@@ -63,6 +69,13 @@ impl Member {
                 self.outputs.push_back(Output::Answer { token, answer: Answer::Accepted });
             }
         }
+    }
+
+    /// Whether the operator has accepted the loss of acknowledged writes in the failover that this member takes part in. It may
+    /// then give up transactions that it has received and cannot apply.
+    #[must_use]
+    pub fn accepts_loss(&self) -> bool {
+        self.accepts_loss
     }
 
     fn order_refusal(&mut self, order: &Order) -> Option<String> {

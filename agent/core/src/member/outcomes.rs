@@ -68,6 +68,8 @@ impl Member {
                 self.start_limiter.record_failure(now);
             }
             (Op::TakeIn { .. }, outcome) => self.on_swap_done(now, outcome),
+            // A forced freeze may report less than was received, so neither kind may answer for the other. It is repeated.
+            (Op::Freeze { .. }, _) if running.accepts_loss != self.accepts_loss => self.on_freeze_done(OpOutcome::Done),
             (Op::Freeze { .. }, outcome) => self.on_freeze_done(outcome),
             (Op::Follow { primary, acknowledges, unsynced, .. }, outcome) => {
                 self.on_follow_done(now, (running.epoch, primary), (acknowledges, unsynced), outcome);

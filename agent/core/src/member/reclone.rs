@@ -130,7 +130,9 @@ impl Member {
         let waits = self.reclone.not_before.is_some_and(|at| now.raw < at.raw) || !self.reclone.limiter.allows(epoch, now);
         let acks_count = self.in_sync_set(epoch) && self.record.has_data && !self.reclone.stays_in_sync_set;
         let known = self.is_durable(self.goal_seq) && self.knows_sync_set();
-        serving && !waits && !acks_count && self.record.frozen.is_none() && known
+        // A clone of a lost primary fails, and meanwhile stops the server that a forced failover may need.
+        let in_failover = self.freeze_ordered_at.is_some_and(|at| now.at_least_since(at) < self.state.settings.patience());
+        serving && !in_failover && !waits && !acks_count && self.record.frozen.is_none() && known
     }
 
     /// Why a clone that is needed does not start.

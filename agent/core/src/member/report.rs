@@ -51,7 +51,7 @@ impl Member {
             warnings: self.sync.warnings(),
             memory: self.record.acked_writes(),
             write_obstacle: self.write_blocker(now),
-            trouble: self.describe_problems(),
+            trouble: self.describe_problems(now),
             // Also set for lost data and during a data directory swap, so that the member leaves the sync set first.
             wants_reclone: self.reclone.reason.is_some()
                 || self.record.exchange.is_some()
@@ -103,7 +103,7 @@ impl Member {
         }
     }
 
-    fn describe_problems(&self) -> String {
+    fn describe_problems(&self, now: Clocks) -> String {
         let mut problems = Vec::new();
         if self.supervisor.is_none() && !self.config.witness {
             problems.push("the supervisor does not answer".to_owned());
@@ -115,7 +115,7 @@ impl Member {
             problems.push(self.problem.clone());
         }
         if let Some(reason) = &self.reclone.reason {
-            problems.push(format!("must be recloned: {reason}"));
+            problems.push(Reason::RecloneNeeded.tag(format!("must be recloned: {reason}")));
             // Between two clone attempts the server starts on the old data. That overwrites `problem`, so report the clone's
             // error separately.
             if !self.reclone.last_error.is_empty() && self.problem != self.reclone.last_error {
@@ -134,12 +134,8 @@ impl Member {
         if !health.is_empty() && matches!(self.server, Server::Up(_)) {
             problems.push(health);
         }
-        if let Some((_, facts)) = &self.status
-            && !facts.error.is_empty()
-            && matches!(self.server, Server::Up(ServerMode::Following { .. }))
-        {
-            problems.push(facts.error.clone());
-        }
+        // The error that requires a reclone is already part of its reason.
+        problems.extend(self.replication_problems(now).into_iter().filter(|error| self.reclone.reason.as_ref() != Some(error)));
         problems.join("; ")
     }
 
@@ -155,10 +151,13 @@ impl Member {
     }
 
     /// The apply lag, capped by the time since the server was last caught up. The cap is needed because the lag that the server
-    /// reports compares two hosts' clocks, which may be minutes apart.
+    /// reports compares two hosts' clocks, which may be minutes apart. MariaDB's lag stands still while its applier does, so the
+    /// time without progress is the minimum.
     fn lag_ms(&self, now: Clocks, facts: &super::ServerFacts) -> u64 {
         let since = self.caught_up_at.map(|at| u64::try_from(now.at_least_since(at).as_millis()).unwrap_or(u64::MAX));
-        facts.lag_ms.min(since.map_or(u64::MAX, |since| since.max(1)))
+        let stalled = u64::try_from(self.apply_time.stalled().as_millis()).unwrap_or(u64::MAX);
+        let lag_ms = if facts.lag_ms == 0 { 0 } else { facts.lag_ms.max(stalled) };
+        lag_ms.min(since.map_or(u64::MAX, |since| since.max(1)))
     }
 
     /// Whether `strict` durability prevents this member's reclone. A replica must leave the sync set before a reclone discards

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use super::{Member, Op, ServerFacts};
-use crate::ids::{Ballot, Epoch, MemberId};
+use super::{Goal, Member, Op, ServerFacts};
+use crate::Reason;
+use crate::health::Problems;
+use crate::ids::{Ballot, EngineKind, Epoch, MemberId};
 use crate::message::{Ineligible, ServerStatus};
 use crate::position::Position;
 use crate::time::Clocks;
@@ -106,6 +108,41 @@ impl Member {
                 self.last_renew = None;
             }
         }
+    }
+
+    pub(super) fn watch_stream(&mut self, now: Clocks) {
+        self.last_received = match &self.status {
+            _ if !matches!(self.goal, Goal::Follow { .. }) => None,
+            Some((at, ServerFacts { receiver: Some(receiver), .. })) if receiver.connected => {
+                // The cap leaves time to restart the receiver of an idle cluster.
+                let idle = Duration::from_millis(receiver.silent_ms).min(self.state.settings.patience() * 3 / 4);
+                Some(Clocks { boot: at.boot.saturating_sub(idle), raw: at.raw.saturating_sub(idle) })
+            }
+            _ => self.last_received.or(Some(now)),
+        };
+    }
+
+    /// What keeps a running replica from being current. A receiver that is only being restarted is no problem yet.
+    pub(super) fn replication_problems(&self, now: Clocks) -> Vec<String> {
+        let error = self.facts().map(|facts| facts.error.clone()).filter(|error| !error.is_empty());
+        if !matches!(self.server, Server::Up(ServerMode::Following { .. })) {
+            // A stopped receiver's last error no longer matters, but the applier's prevents a promotion.
+            return error.into_iter().filter(|error| Problems::parse(error).applier_stopped).collect();
+        }
+        let patience = self.state.settings.patience();
+        let is_disconnected = match self.facts().and_then(|facts| facts.receiver).filter(|receiver| receiver.connected) {
+            // MySQL and MariaDB send a heartbeat every second, and take longer to give up a silent connection.
+            Some(receiver) => {
+                self.config.engine != EngineKind::Postgres
+                    && !receiver.receives
+                    && Duration::from_millis(receiver.silent_ms) > patience
+            }
+            None => self.last_received.is_some_and(|at| now.at_least_since(at) > patience),
+        };
+        let disconnected = is_disconnected.then(|| Reason::ReplicaDisconnected.tag("not connected to the primary"));
+        let mut problems: Vec<String> = disconnected.into_iter().chain(error).collect();
+        problems.dedup();
+        problems
     }
 
     pub(super) fn on_status(&mut self, now: Clocks, facts: ServerFacts) {

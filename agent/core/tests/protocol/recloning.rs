@@ -382,3 +382,37 @@ fn refused_reclone_for_inconsistent_rows_stays_pending_across_a_server_start() {
     b.step(Input::OpDone { id, outcome: ready_at(9) });
     assert!(b.member.report(super::support::clock_at(b.now)).wants_reclone);
 }
+
+#[test]
+fn freeze_never_answers_an_order_of_the_other_kind() {
+    for forced in [false, true] {
+        let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &serving_cluster());
+        let freeze = |attempt, forced| Order::Freeze { ballot: ballot(2, attempt), epoch: Epoch(1), reach: None, forced };
+        let (id, _) = op(&b.order(freeze(1, forced))).expect("a freeze");
+        b.order(freeze(2, !forced));
+        let outputs = b.step(Input::OpDone { id, outcome: ready_at(5) });
+        assert!(answer(&outputs).is_none() && matches!(op(&outputs), Some((_, Op::Freeze { .. }))), "{outputs:?}");
+    }
+}
+
+#[test]
+fn reclone_waits_while_a_failover_goes_on() {
+    let mut state = serving_cluster();
+    set_sync_members(&mut state, &[C]);
+    let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &state);
+    let (sync_version, epoch) = (state.sync.version, Epoch(1));
+    let follow = Order::Follow {
+        ballot: ballot(2, 1),
+        epoch,
+        primary: A,
+        sync_version,
+        in_sync_set: false,
+        primary_holds: None,
+        donor: None,
+    };
+    let (id, _) = op(&b.order(follow)).expect("replication starts");
+    b.step(Input::Reinit);
+    assert!(refused(&b.order(Order::Freeze { ballot: ballot(2, 2), epoch, reach: None, forced: false })));
+    assert!(op(&b.step(Input::OpDone { id, outcome: OpOutcome::Done })).is_none());
+    assert!(reclones(&mut b), "the failover was given up");
+}

@@ -131,6 +131,13 @@ impl Health for Mariadb {
         self.run_table_checks(Call::new("check the tables", deadline)).await
     }
 
+    async fn schema_hazards(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        let call = Call::new("find tables without a key", deadline);
+        crate::mysql_family::keyless_tables::warning(&mut self.binlog_target.connect(&call).await?, &call)
+            .await
+            .map(Vec::from_iter)
+    }
+
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("open a connection", deadline);
         Ok(self.client_target.connect(&call).await?.run(&call, "SELECT 1").await?)
@@ -422,6 +429,26 @@ impl BinlogReplication for Mariadb {
     async fn failed_transaction(&self, deadline: Duration) -> Result<Option<FailedTransaction>, EngineError> {
         let call = Call::new("find the failed transaction", deadline);
         super::relay::failed_transaction(&mut *self.monitor.lock(&call).await?, &call).await
+    }
+
+    async fn failed_applier(&self, deadline: Duration) -> Result<Option<FrozenState>, EngineError> {
+        let call = Call::new("read the applied position", deadline);
+        ServerState::read(&mut *self.control(&call).await?, &call).await?.failed_applier()
+    }
+
+    async fn discard_relay_logs(&self, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("discard the relay logs", deadline);
+        Ok(self.control(&call).await?.run(&call, "STOP SLAVE; RESET SLAVE ALL").await?)
+    }
+
+    async fn purge_binlogs(
+        &self,
+        bytes: u64,
+        is_spare: &(dyn for<'p> Fn(&'p Position) -> bool + Sync),
+        deadline: Duration,
+    ) -> Result<u64, EngineError> {
+        let call = Call::new("purge binlogs", deadline);
+        crate::mysql_family::binlog_purge::purge(&mut self.binlog_target.connect(&call).await?, &call, bytes, is_spare).await
     }
 
     async fn binlog_start(&self, deadline: Duration) -> Result<Option<Position>, EngineError> {

@@ -4,6 +4,8 @@ use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use super::Mariadb;
+use regent_core::Reason;
+
 use super::state::{self, Channel, ServerState};
 use crate::types::ReceiverStatus;
 
@@ -66,7 +68,10 @@ impl Mariadb {
                 .then(|| state::transactions_behind(&state.slave_pos, &channel.received_gtids)),
             unapplied_bytes: channel.unapplied_bytes.filter(|_| channel.delay_seconds == 0 && !applied),
             error: match channel.error() {
-                none if none.is_empty() && channel.connected() && !channel.applying => "the applier is not running".to_owned(),
+                error if channel.applier_errno != 0 => Reason::ApplierStopped.tag(error),
+                none if none.is_empty() && channel.connected() && !channel.applying => {
+                    Reason::ApplierStopped.tag("the applier is not running")
+                }
                 error => error,
             },
             diverged: channel.diverged(),

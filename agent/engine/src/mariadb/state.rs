@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 
 use regent_core::Position;
+use regent_core::message::Ineligible;
 use regent_core::position::{MariadbGtids, PositionError};
 
 use crate::error::{EngineError, Fault};
 use crate::error_text::without_values;
-use crate::mysql_family::session::{Call, DIVERGENCE_ERRORS, Row, Session, SqlError};
+use crate::failed_transaction::is_permanent;
+use crate::mysql_family::session::{Call, Row, Session, SqlError};
+use crate::types::FrozenState;
 
 /// One batch, whose result sets are distinguished by their columns.
 const STATE_SQL: &str = "SELECT @@GLOBAL.read_only AS read_only, @@GLOBAL.gtid_binlog_state AS binlog_state, \
@@ -181,6 +184,15 @@ impl ServerState {
         Ok(self.channel.as_ref().is_none_or(|channel| channel.received_gtids.split(',').all(|gtid| applied.contains(gtid))))
     }
 
+    /// See [`crate::traits::BinlogReplication::failed_applier`]. After a restart the server does not know what it has received,
+    /// so the error alone decides.
+    pub(super) fn failed_applier(&self) -> Result<Option<FrozenState>, EngineError> {
+        let has_failed = |channel: &&Channel| channel.receiver_stopped() && !channel.applying && channel.applier_errno != 0;
+        let Some(channel) = self.channel.as_ref().filter(has_failed) else { return Ok(None) };
+        let unfit = Some(Ineligible::For(format!("the applier has stopped: {}", channel.error())));
+        Ok(Some(FrozenState { position: Position::Mariadb(self.executed()?), origin: self.server_id.clone(), unfit }))
+    }
+
     /// Whether this is a clone that has written no binlog yet.
     pub(super) fn is_fresh_clone(&self) -> bool {
         self.binlog_state.is_empty() && !self.slave_pos.is_empty()
@@ -252,9 +264,9 @@ impl Channel {
         self.applier_errno == GTID_ORDER_ERROR && !self.failed_in_statement
     }
 
-    /// Whether only a reclone helps: the source lacks the requested transactions, or the rows differ from the source's.
+    /// Whether only a reclone helps: the source lacks the requested transactions, or the applier cannot apply one.
     pub(super) fn diverged(&self) -> bool {
-        self.is_refused() || self.applier_errno == GTID_ORDER_ERROR || DIVERGENCE_ERRORS.contains(&self.applier_errno)
+        self.is_refused() || is_permanent(self.applier_errno)
     }
 }
 
@@ -302,7 +314,7 @@ mod tests {
     #[test]
     fn data_conflicts_mean_divergence_but_transient_errors_do_not() {
         let diverged = |applier_errno: u64| Channel { applier_errno, ..Channel::default() }.diverged();
-        let rows_and_tables = [1032, 1050, 1062, 1146, 1950];
+        let rows_and_tables = [1005, 1032, 1050, 1062, 1064, 1118, 1146, 1950];
         let applied_twice = [1125, 1128, 1304, 1305, 1359, 1360, 1507, 1517, 1537, 1539, 1826];
         for number in rows_and_tables.into_iter().chain(applied_twice) {
             assert!(diverged(number), "{number}");

@@ -1,15 +1,16 @@
 //! The server's state, read in one round trip.
 
-use regent_core::Position;
+use regent_core::message::Ineligible;
 use regent_core::position::GtidSet;
+use regent_core::{Position, Reason};
 
 use super::binlog_position::{self, BinlogPosition};
 use super::by_position;
 use crate::error::{EngineError, Fault};
 use crate::error_text::without_values;
-use crate::failed_transaction::FailedTransaction;
-use crate::mysql_family::session::{Call, DIVERGENCE_ERRORS, Row, Session};
-use crate::types::{ReceiverStatus, Status};
+use crate::failed_transaction::{FailedTransaction, is_permanent};
+use crate::mysql_family::session::{Call, Row, Session};
+use crate::types::{FrozenState, ReceiverStatus, Status};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
@@ -98,11 +99,7 @@ const STOPPED_CHANNEL_SQL: &str = "SELECT SERVICE_STATE AS receiver, RECEIVED_TR
 const APPLIER_ERROR_SQL: &str = "(SELECT LAST_ERROR_NUMBER AS applier_errno, LAST_ERROR_MESSAGE AS applier_error \
      FROM performance_schema.replication_applier_status_by_worker WHERE CHANNEL_NAME = '' AND LAST_ERROR_NUMBER <> 0) \
      UNION ALL (SELECT LAST_ERROR_NUMBER, LAST_ERROR_MESSAGE \
-     FROM performance_schema.replication_applier_status_by_coordinator WHERE CHANNEL_NAME = '' AND LAST_ERROR_NUMBER <> 0) LIMIT 1";
-
-/// MySQL's applier errors that require a reclone, in addition to [`DIVERGENCE_ERRORS`]: a column type mismatch, an XA transaction
-/// that is prepared twice, and unreadable relay logs. The replica cannot apply its copy of the failed transaction.
-const RECLONE_ERRORS: [u64; 4] = [13146, 1440, 1594, 13121];
+     FROM performance_schema.replication_applier_status_by_coordinator WHERE CHANNEL_NAME = '' AND LAST_ERROR_NUMBER <> 0)";
 
 impl State {
     pub(super) async fn read(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
@@ -165,7 +162,10 @@ impl State {
                 state.acknowledges = row.flag("value");
             } else if row.has("receiver") {
                 state.channel = Some(Channel::from_row(row, call)?);
-            } else if let (Some(channel), Some(number)) = (&mut state.channel, row.number("applier_errno")) {
+            } else if let (Some(channel), Some(number)) = (&mut state.channel, row.number("applier_errno"))
+                // Workers that follow a failed one have errors too, and the coordinator repeats it with fewer details.
+                && (channel.applier_error.0 == 0 || (is_permanent(number) && !is_permanent(channel.applier_error.0)))
+            {
                 channel.applier_error = (number, without_values(row.text("applier_error")));
             }
         }
@@ -218,6 +218,13 @@ impl State {
         (channel.delay_s > 0).then(|| format!("replication is delayed by {} s", channel.delay_s))
     }
 
+    /// See [`crate::traits::BinlogReplication::failed_applier`].
+    pub(super) fn failed_applier(&self) -> Option<FrozenState> {
+        self.channel.as_ref().filter(|channel| channel.receiver_state == "OFF" && !channel.is_drained(&self.executed))?;
+        let unfit = Some(Ineligible::For(self.applier_failure()?));
+        Some(FrozenState { position: Position::Mysql(self.executed.clone()), origin: self.uuid.clone(), unfit })
+    }
+
     /// The error that has stopped the applier.
     pub(super) fn applier_failure(&self) -> Option<String> {
         let stopped = self.channel.as_ref().filter(|channel| channel.applier_error.0 != 0 && !channel.applier_on)?;
@@ -259,7 +266,7 @@ impl Channel {
 
     /// Whether the error that stopped the channel means that the histories have diverged.
     pub(super) fn diverged(&self) -> bool {
-        self.is_refused() || RECLONE_ERRORS.contains(&self.applier_error.0) || DIVERGENCE_ERRORS.contains(&self.applier_error.0)
+        self.is_refused() || is_permanent(self.applier_error.0)
     }
 
     /// Whether the source has permanently refused the receiver, because it lacks the requested transactions.
@@ -275,9 +282,9 @@ impl Channel {
 
     fn status(&self, executed: &GtidSet, acknowledges: bool) -> ReceiverStatus {
         let error = match (self.applier_error.0, self.applier_on) {
-            (0, false) if self.receiver_state == "ON" => "the applier is not running",
-            (0, _) => &self.receiver_error.1,
-            _ => &self.applier_error.1,
+            (0, false) if self.receiver_state == "ON" => Reason::ApplierStopped.tag("the applier is not running"),
+            (0, _) => self.receiver_error.1.clone(),
+            _ => Reason::ApplierStopped.tag(&self.applier_error.1),
         };
         ReceiverStatus {
             // After a fatal refusal, the receiver still shows "ON" until its thread has exited.
@@ -289,7 +296,7 @@ impl Channel {
             lag_ms: if self.is_drained(executed) { 0 } else { self.applied_age_ms },
             unapplied: (self.delay_s == 0).then(|| self.received.count_missing_in(executed)),
             unapplied_bytes: None,
-            error: error.to_owned(),
+            error,
             diverged: self.diverged(),
         }
     }
@@ -324,6 +331,7 @@ mod tests {
         let rows_and_tables = [1032, 1050, 1062, 1146, 13146];
         let applied_twice = [1125, 1128, 1304, 1305, 1359, 1360, 1440, 1507, 1517, 1537, 1539, 1826];
         let unreadable = [1594, 13121];
+        assert!(diverged(1005) && diverged(1118) && diverged(60_000), "also errors that are in no list");
         for number in rows_and_tables.into_iter().chain(applied_twice).chain(unreadable) {
             assert!(diverged(number), "{number}");
         }

@@ -40,14 +40,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// apply a large transaction again from its start.
 pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Applier errors that mean the data differ and need a reclone: missing or duplicate rows, tables, databases, accounts or
-/// prepared transactions, or a plugin that only the primary has. The second row of numbers covers routines, triggers, events,
-/// partitions, functions and constraints, whose DDL MariaDB repeats if it crashed before recording its position.
-pub(crate) const DIVERGENCE_ERRORS: &[u64] = &[
-    1007, 1008, 1022, 1032, 1049, 1050, 1051, 1054, 1060, 1061, 1062, 1091, 1146, 1286, 1396, 1397, 1410, 1524, 1677, //
-    1125, 1128, 1304, 1305, 1359, 1360, 1507, 1517, 1537, 1539, 1826,
-];
-
 pub(crate) const NONMEMBER_ACK_WARNING: &str = "Disconnected a non-member replica that acknowledged commits; switch \
      rpl_semi_sync_replica_enabled (rpl_semi_sync_slave_enabled) off there";
 

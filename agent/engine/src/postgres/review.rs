@@ -26,14 +26,15 @@ impl Postgres {
             .await?
             .row(&format!("{LATENT_PROBLEMS_SQL}, ({ABANDONED_LOGINS}) AS abandoned"))
             .await?;
-        if let Some(roles) = row.optional("abandoned") {
-            tracing::info!(roles, "Dropping the logins of an interrupted load");
-            Box::pin(self.drop_temporary_roles(roles)).await;
-        }
+        // This comes first, because a lock can hold up the next step for minutes.
         if row.flag("subscribes")
             && let Err(error) = Box::pin(self.make_subscriptions_synchronous(call)).await
         {
             tracing::warn!(%error, "A failover could lose rows of a subscription");
+        }
+        if let Some(roles) = row.optional("abandoned") {
+            tracing::info!(roles, "Dropping the logins of an interrupted load");
+            Box::pin(self.drop_temporary_roles(roles)).await;
         }
         let overrides = row.text("unwaited").trim().to_owned();
         let before = std::mem::replace(&mut self.state().async_overrides, overrides.clone());

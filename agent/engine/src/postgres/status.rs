@@ -87,7 +87,9 @@ impl Postgres {
             Some(Diagnosis::Diverged(reason) | Diagnosis::WalRemoved(reason)) => Some(reason.clone()),
             _ => None,
         });
-        let paused = state.stays_paused(row.text("startup_wait") == "RecoveryPause").then(|| REPLAY_PAUSED_MESSAGE.to_owned());
+        let paused = state
+            .stays_paused(row.text("startup_wait") == "RecoveryPause")
+            .then(|| regent_core::Reason::ApplierStopped.tag(REPLAY_PAUSED_MESSAGE));
         let error = diverged.clone().or_else(|| diagnosis.map(Diagnosis::message)).or(paused).unwrap_or_default();
         let connected = is_streaming && diverged.is_none();
         let name = row.text("conninfo").split_ascii_whitespace().find_map(|word| word.strip_prefix("application_name="));

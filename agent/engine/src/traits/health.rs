@@ -28,6 +28,14 @@ pub trait Health: Send + Sync {
     #[released_as(review)]
     async fn check_latent_faults(&self, deadline: Duration) -> Result<(), EngineError>;
 
+    /// Warnings about users' objects that would make a failover slow or lose rows. Each has a reason code.
+    ///
+    /// # Errors
+    /// As [`Health::status`].
+    async fn schema_hazards(&self, _deadline: Duration) -> Result<Vec<String>, EngineError> {
+        Ok(Vec::new())
+    }
+
     /// Opens a new connection on the client port and runs one query.
     ///
     /// # Errors

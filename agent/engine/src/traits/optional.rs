@@ -128,6 +128,36 @@ pub trait BinlogReplication: Send + Sync {
         Ok(None)
     }
 
+    /// The applied position and the error, if both replication threads have stopped and an error keeps the applier from finishing.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`].
+    async fn failed_applier(&self, _deadline: Duration) -> Result<Option<crate::FrozenState>, EngineError> {
+        Ok(None)
+    }
+
+    /// Deletes the replication channel with its relay logs. They may hold the last copy of acknowledged transactions.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`]. Retry.
+    async fn discard_relay_logs(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// Purges the oldest binlogs until `bytes` are freed, and returns how many were. `is_spare` says whether the transactions up to
+    /// a position are no longer needed.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`]. Retry.
+    async fn purge_binlogs(
+        &self,
+        _bytes: u64,
+        _is_spare: &(dyn for<'p> Fn(&'p Position) -> bool + Sync),
+        _deadline: Duration,
+    ) -> Result<u64, EngineError> {
+        Ok(0)
+    }
+
     /// Where this server's binlogs begin. Earlier transactions came with a clone, or were purged or reset.
     ///
     /// # Errors

@@ -1,6 +1,8 @@
 //! The alert conditions. The Raft leader reports those of the cluster, and each member reports its own.
 
+use regent_core::health::{Answer, Health};
 use regent_core::member_names::MemberNames;
+use regent_core::message::Role;
 use regent_core::state::{Outcome, SyncMode};
 
 use super::Status;
@@ -70,7 +72,13 @@ fn unhealthy_replicas(status: Status<'_>) -> Option<String> {
     let replicas =
         status.cluster.members.iter().filter(|member| Some(member.id) != status.cluster.primary && member.standing.is_empty());
     let problems = replicas.filter_map(|member| match member.why_not.as_str() {
-        "" => member.age_ms.is_none().then(|| format!("{}: no report", member.name)),
+        "" if member.age_ms.is_none() => Some(format!("{}: no report", member.name)),
+        "" => match Health::of(member, status.cluster).has_all_data {
+            Answer::No(reason) if member.role != Role::Witness => {
+                Some(reason.tag(format!("{}: it is not a current copy", member.name)))
+            }
+            _ => None,
+        },
         reason => Some(format!("{}: {}", member.name, MemberNames::from(status.cluster).apply(reason))),
     });
     Some(problems.collect::<Vec<_>>().join("; ")).filter(|problems| !problems.is_empty())

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use regent_core::capture::{RolloutState, ServerCdc, Step, next_step};
-use regent_core::message::{PeerReply, PeerRequest, Role, ServerStatus};
+use regent_core::health::Health;
+use regent_core::message::{PeerReply, PeerRequest, Role};
 use regent_core::retry::CDC_RESTART;
 use regent_core::state::{Command, HistoryEntry, Outcome};
-use regent_core::view::MemberView;
+use regent_core::view::{ClusterView, MemberView};
 use regent_core::{ClusterState, MemberId, Reason};
 use regent_engine::postgres::CdcHealth;
 use regent_engine::traits::DatabaseEngine;
@@ -198,7 +199,7 @@ impl CdcManager {
 /// problems such as an absent CDC consumer or an invalid file.
 fn member_state(member: MemberId, primary: Option<MemberId>, view: Option<&MemberView>) -> RolloutState {
     let capture = view.and_then(|view| view.capture.as_ref());
-    let is_up = |view: &MemberView| matches!(view.role, Role::Primary | Role::Replica) && view.server == ServerStatus::Running;
+    let is_up = |view: &MemberView| Health::of(view, &ClusterView::default()).has_all_data.is_yes();
     RolloutState {
         member,
         serves: primary == Some(member),
@@ -222,6 +223,7 @@ fn describe_blocker(next: &Step, last: Option<&HistoryEntry>) -> Option<String> 
 #[cfg(test)]
 mod tests {
     use regent_core::capture::ServerCdc;
+    use regent_core::message::ServerStatus;
 
     use super::*;
 

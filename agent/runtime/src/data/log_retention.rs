@@ -113,7 +113,7 @@ async fn archived_by_primary(shared: &Shared) -> Option<Position> {
 }
 
 /// How far the archive reaches, as this member's archiver has last reported it.
-async fn read_archive_progress(shared: &Shared) -> Option<ArchivedLog> {
+pub(super) async fn read_archive_progress(shared: &Shared) -> Option<ArchivedLog> {
     let exchange = shared.exchange_dir.clone();
     let status = tokio::task::spawn_blocking(move || backup_status::read(&exchange)).await.ok().flatten();
     let free_space = shared.volume.borrow().map(|volume| volume.free_bytes);

@@ -74,7 +74,15 @@ impl Runtime {
         let ending_epoch = self.member.writable_epoch().filter(|_| self.member.is_ending_writes());
         let leaving_epoch = self.member.writable_epoch().filter(|_| self.member.expects_shutdown());
         let stop_timeout = self.config.stop_timeout().max(min);
-        Some(Executor { shared, engine, state, stop_timeout, ending_epoch, leaving_epoch })
+        Some(Executor {
+            shared,
+            engine,
+            state,
+            stop_timeout,
+            ending_epoch,
+            leaving_epoch,
+            accepts_loss: self.member.accepts_loss(),
+        })
     }
 
     fn run_op(&mut self, id: u64, op: member::Op) {

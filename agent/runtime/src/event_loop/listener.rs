@@ -130,6 +130,11 @@ impl Listener {
             _ => "the server exited".to_owned(),
         };
         tracing::warn!(reason, "Server ended");
+        // A start that fails stays visible until one succeeds, so only the crashes of a running server need to be remembered.
+        if gave_up && !starting {
+            self.shared.crashes.record(regent_node::clock::now());
+            self.shared.conditions.metrics().member.count_crash();
+        }
         if exited.code != Some(0) {
             self.shared.crash_reason.send_replace(reason.clone());
             self.shared.operations.on_start_failed(&reason, if starting { &exited.tail } else { "" });

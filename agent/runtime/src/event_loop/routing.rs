@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use regent_core::health::Health;
 use regent_core::message::{Announce, Role};
 use regent_core::settings::SUSPENSION_LIMIT;
 use regent_core::state::{ClusterState, Phase};
@@ -39,6 +40,8 @@ pub(crate) struct Routing {
     quorum_confirmed_at: Clocks,
     /// A quorum has confirmed a leader since this agent started.
     had_quorum: bool,
+    /// See [`regent_router::RouterHandle::has_readers`].
+    pub(super) readers_seen: u64,
     /// When each recent primary was last the route's primary. No reads are routed to it during its drain period.
     recent_primaries: BTreeMap<MemberId, Clocks>,
     last_route: Option<Route>,
@@ -185,6 +188,10 @@ impl Runtime {
     /// Whether clients may read from a replica, as far as this agent knows. Reads continue while a failover pauses its replication.
     pub(super) fn is_readable(&self, now: Clocks, id: MemberId) -> bool {
         let can_read = |role| matches!(role, Role::Replica | Role::Frozen);
+        let cached = self.shared.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+        if cached.1.members.iter().any(|member| member.id == id && Health::of(member, &cached.1).is_stale()) {
+            return false;
+        }
         if id == self.shared.me {
             let was_routed =
                 || self.routing.last_route.as_ref().is_some_and(|route| route.replicas.contains(&self.config.database_address()));

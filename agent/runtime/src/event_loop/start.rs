@@ -296,6 +296,8 @@ fn new_shared(
         saturation: crate::server::cpu_saturation::ServerSaturation::default(),
         poll_interval: watch::Sender::new(regent_core::pace::STATUS_POLL),
         crash_reason: watch::Sender::default(),
+        crashes: crate::server::crashes::Crashes::default(),
+        schema_hazards: watch::Sender::default(),
         downgrade_warning: watch::Sender::default(),
         unreachable_reason: watch::Sender::default(),
         mount_error: watch::Sender::default(),

@@ -13,7 +13,7 @@ use regent_core::serving::WriteBlocker;
 use regent_core::settings::DEFAULT_BACKLOG_MS;
 use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView, SyncView};
-use regent_core::{Clocks, ClusterState, EngineKind, MemberId, Position, Reason, pace, versions};
+use regent_core::{Clocks, ClusterState, EngineKind, MemberId, Position, Reason, health, pace, serving, versions};
 use regent_node::clock;
 
 use super::{Event, Runtime};
@@ -50,6 +50,7 @@ impl Runtime {
         if let Some(problem) = self.shared.mount_error.borrow().as_ref() {
             report.trouble.clone_from(problem);
         }
+        self.shared.crashes.add_to(report, clock::now());
         report.verify = self.shared.verify.view(report.role);
         report.certificate = self.shared.certificate();
         report.capture = self.shared.cdc.view();
@@ -59,6 +60,8 @@ impl Runtime {
         report.warnings.extend(self.shared.password_rotation.warning());
         report.warnings.extend(self.shared.db_tls.warnings());
         report.warnings.extend(self.shared.downgrade_warning.borrow().clone());
+        // Only the primary reports them, because that is where users correct them.
+        report.warnings.extend(self.shared.schema_hazards.borrow().iter().filter(|_| self.member.is_serving()).cloned());
         report.warnings.extend(self.shared.cdc.warnings());
         report.warnings.extend(regent_node::pod::ownership::warning(&self.shared.agent_dir));
         report.warnings.extend(self.shared.client_rules.warning(self.member.state(), self.member.is_serving()));
@@ -92,7 +95,7 @@ impl Runtime {
         view.reclone_progress = self.reclone_progress.filter(|_| report.server == ServerStatus::Recloning);
         view.rejoin = self.shared.rejoin_method();
         view.election_max_ms = self.shared.consensus().timings().election_max_ms;
-        view.probes = self.probes.clone();
+        view.probes.extend(self.probes.clone());
         // Omit the volume if its size is unknown, as with an older supervisor.
         view.volume = self.shared.volume.borrow().filter(|volume| volume.size_bytes > 0);
         view
@@ -199,7 +202,7 @@ impl Runtime {
             status.clone_from(message);
         }
         let created = state.created.as_ref();
-        ClusterView {
+        let mut view = ClusterView {
             name: created.map_or_else(|| self.config.cluster.clone(), |created| created.name.clone()),
             engine: Some(created.map_or(self.config.engine, |created| created.engine)),
             next_id: MemberId(state.highest_id().0 + 1),
@@ -229,7 +232,9 @@ impl Runtime {
             }),
             handed_over: state.primary.as_ref().and_then(|primary| primary.handed_over.clone()),
             history: Vec::new(),
-        }
+        };
+        serving::correct_status(&mut view);
+        view
     }
 
     /// Refreshes the cached status from which API requests are answered.
@@ -258,9 +263,12 @@ impl Runtime {
     }
 
     /// On a follower, fetches the Raft leader's cluster status, because only the leader has the other members' reports. It is
-    /// fetched every [`FETCH_INTERVAL`] while a client is watching, and at the idle tick rate if there are only health checks and
-    /// metrics scrapes.
+    /// fetched every [`FETCH_INTERVAL`] while a client is watching, and at the idle tick rate if there are only health checks,
+    /// metrics scrapes and clients of the read-only port, who must avoid stale replicas.
     pub(crate) fn fetch_leader_view(&mut self) {
+        if self.router.has_readers(&mut self.routing.readers_seen) {
+            self.shared.scraped_ms.store(clock::wall_ms(), Ordering::Relaxed);
+        }
         if self.coordinator.is_some() || !(self.is_status_watched() || is_recent(&self.shared.scraped_ms)) {
             self.leader_view = None;
             return;
@@ -380,7 +388,7 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
         database_address: info.map(|info| info.database_address.clone()).unwrap_or_default(),
         peer_address: info.map(|info| info.peer_address.clone()).unwrap_or_default(),
         api_address: info.map(|info| info.api_address.clone()).unwrap_or_default(),
-        probes: BTreeMap::new(),
+        probes: (report.role == Role::Replica).then(|| health::receiver_probe(report.receiver)).into_iter().collect(),
         volume: None,
         verify: report.verify.clone(),
         certificate: report.certificate.clone(),

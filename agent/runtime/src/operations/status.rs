@@ -154,7 +154,7 @@ async fn readiness(shared: &Shared) -> Option<Status> {
     let view = view.await.ok().filter(|view| !view.leaving && view.age_ms.is_some())?;
     let Some(engine) = &shared.operations.engine else { return Some(Status { ready: true, ..Status::default() }) };
     let server = engine.status(STATUS_TIMEOUT).await.ok()?;
-    let streams = view.role == Role::Replica && server.receiver.is_some_and(|receiver| receiver.connected);
+    let streams = view.role == Role::Replica && shared.health_of(&view).has_all_data.is_yes();
     let is_current = view.server == ServerStatus::Running && view.epoch == shared.state().epoch;
     Some(Status {
         ready: is_current && (streams || shared.serving.load(Relaxed)),

@@ -52,7 +52,8 @@ pub(crate) fn observe(shared: &Shared, mut status: Status) -> Status {
         return status;
     }
     let is_standby = shared.consensus().state().borrow().state.is_standby();
-    let blocked = status.receiver.as_mut().filter(|receiver| !is_standby && receiver.error.ends_with(OUT_OF_ORDER_GTID_ERROR));
+    let ending = regent_core::Reason::ApplierStopped.tag(OUT_OF_ORDER_GTID_ERROR);
+    let blocked = status.receiver.as_mut().filter(|receiver| !is_standby && receiver.error.ends_with(&ending));
     let blocks_applier = blocked.is_some_and(|receiver| std::mem::take(&mut receiver.diverged));
     let suspects = remote_primary(shared).and_then(|primary| {
         let gtids = errant::suspected_transactions(shared.me, &status.position, &primary);

@@ -58,6 +58,8 @@ pub(crate) struct Executor {
     pub(crate) ending_epoch: Option<regent_core::Epoch>,
     /// The epoch that a switchover ends because this member shuts down.
     pub(crate) leaving_epoch: Option<regent_core::Epoch>,
+    /// See [`regent_core::member::Member::accepts_loss`].
+    pub(crate) accepts_loss: bool,
 }
 
 impl Executor {
@@ -120,6 +122,7 @@ impl Executor {
         if let Some((next, recovery)) = timeline.zip(self.engine.wal_recovery()) {
             recovery.skip_timeline_ids(self.shared.host(), next, deadline).await?;
         }
+        self.give_up_unapplied(deadline).await?;
         self.engine.promote(&self.sync_rule(required_acks), deadline).await?;
         self.mark_data_dir();
         Ok(OpOutcome::Done)

@@ -72,6 +72,7 @@ impl Prober {
         crate::task::spawn(self.clone().probe_connect_or_write(ProbeKind::Write));
         crate::task::spawn(self.clone().probe_disk());
         crate::task::spawn(self.clone().check_databases());
+        crate::task::spawn(self.clone().purge_binlogs());
         crate::task::spawn(self.clone().maintain_log_retention());
         crate::task::spawn(self.clone().apply_client_rules());
         crate::task::spawn(self.clone().poll_counters());
@@ -310,6 +311,10 @@ impl Prober {
                     self.shared.downgrade_warning.send_replace(None);
                     self.shared.conditions.record(Source::DatabaseCheck, result.as_ref().err());
                 }
+            }
+            match self.engine.schema_hazards(DB_CHECK_TIMEOUT).await {
+                Ok(hazards) => drop(self.shared.schema_hazards.send_replace(hazards)),
+                Err(error) => tracing::debug!(%error, "Cannot look for hazards in the schemas"),
             }
         }
     }

@@ -8,6 +8,7 @@
 //! Each member limits both its own checks and its replies to other members to a configured share of one CPU.
 
 mod driver;
+mod fatal_reads;
 mod file;
 mod responder;
 

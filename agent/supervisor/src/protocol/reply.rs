@@ -200,6 +200,16 @@ impl Hello {
     /// Whether the supervisor knows [`super::Rpc::ReadData`], which came with 0.8.
     #[must_use]
     pub fn reads_data(&self) -> bool {
-        self.build.as_ref().is_some_and(|build| build.0.split('.').map_while(|number| number.parse::<u32>().ok()).ge([0, 8]))
+        self.is_at_least([0, 8])
+    }
+
+    /// Whether the supervisor knows [`super::DataRead::SaveRelayLogs`].
+    #[must_use]
+    pub fn saves_relay_logs(&self) -> bool {
+        self.is_at_least([0, 11])
+    }
+
+    fn is_at_least(&self, version: [u32; 2]) -> bool {
+        self.build.as_ref().is_some_and(|build| build.0.split('.').map_while(|number| number.parse::<u32>().ok()).ge(version))
     }
 }

@@ -116,6 +116,9 @@ pub enum DataRead {
     Bytes { path: PathBuf, offset: u64, length: u64 },
     /// A bitmap of the file's blocks in the page cache. The first block has the highest bit.
     CachedBlocks { path: PathBuf, block_size: usize },
+    /// All relay logs, as hard links in a new directory beside the data directory. The reply names it. See
+    /// [`super::Hello::saves_relay_logs`].
+    SaveRelayLogs,
 }
 
 impl DataRead {

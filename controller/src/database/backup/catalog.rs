@@ -108,7 +108,7 @@ fn request_step(
 
 /// Streaming replicas without any reported problem, such as rows that differ from the primary's.
 pub(crate) fn healthy_replicas(view: &View) -> impl Iterator<Item = &Member> {
-    view.members.iter().filter(|member| member.state == "streaming" && member.why_not.is_empty())
+    view.members.iter().filter(|member| member.is_current_replica() && member.why_not.is_empty())
 }
 
 /// The pod that runs backups and restores: always the same healthy replica, or the primary if there is none.

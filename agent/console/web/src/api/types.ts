@@ -56,6 +56,8 @@ export interface MemberView {
   writable: boolean;
   in_sync_set: boolean;
   why_not: string;
+  /** An older agent does not report it. `ok` is null if unknown. */
+  health?: { has_all_data: { ok: boolean | null } };
   warnings?: string[];
   version?: string;
   reclone_progress: number | null;

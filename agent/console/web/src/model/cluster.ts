@@ -25,8 +25,9 @@ export interface Cluster {
 
 export const nameOf = (view: ClusterView, id: number | null) =>
   view.members.find((member) => member.id === id)?.name ?? (id === null ? "none" : `member ${id}`);
+export const hasAllData = ({ health, server }: Member) => (health ? health.has_all_data.ok === true : server === "running");
 export const isHealthy = (member: Member) =>
-  !member.unreachable && !member.why_not && ["running", "witness"].includes(member.server);
+  !member.unreachable && !member.why_not && (member.server === "witness" || hasAllData(member));
 export const isHealthyReplica = (member: Member) => member.role === "replica" && isHealthy(member) && !member.standing;
 export const quorumBlocker = ({ stale, view }: Cluster) =>
   stale ? "Needs a current status" : view.leader === null && "Needs a quorum";

@@ -1,6 +1,6 @@
 //! Checks that the cluster accepts writes, and would do so after the loss of any one member.
 
-use regent_core::message::{Role, ServerStatus};
+use regent_core::health::{Answer, Health};
 use regent_core::serving::Serving;
 use regent_core::settings::Durability;
 use regent_core::state::SyncMode;
@@ -91,7 +91,9 @@ pub(super) fn check_failover(facts: &Facts, view: &ClusterView) -> Verdicts {
 
 fn check_candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&MemberView>) -> Fact<Verdict> {
     let (is_sync, acks) = (view.sync.mode == SyncMode::Sync, view.sync.required_acks as usize);
-    replicas.retain(|one| is_connected(facts, one) && is_working(one) && one.why_not.is_empty() && (one.in_sync_set || !is_sync));
+    // A replica that must not be promoted still counts, because it can report its position.
+    let is_healthy = |one| matches!(Health::of(one, view).promotable, Answer::Yes | Answer::No(Reason::NotACandidate));
+    replicas.retain(|one| is_connected(facts, one) && is_healthy(*one));
     // Any `needed` members of the sync set (the synchronous replicas) include one that has every acknowledged write.
     let needed = if is_sync { view.sync.members.len().saturating_sub(acks) + 1 } else { 1 };
     if replicas.len() < needed {
@@ -131,11 +133,15 @@ pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
         }
     };
     let state = format!("role {}, server {}", own.role.as_str(), crate::tables::variant_name(&own.server));
+    let health = facts.cluster.as_ref().map(|view| Health::of(own, view));
     let verdict = if !is_connected(facts, member) {
         failed("its agent runs, but reaches no Raft leader", "Start the other agents, and open the peer port in both directions.")
     } else if !own.why_not.is_empty() {
         failed(&own.why_not, remedy_for(&own.why_not, REMEDY_SEE_DOCS))
-    } else if !is_working(own) {
+    } else if health.is_some_and(|health| health.streaming == Answer::No(Reason::ReplicaDisconnected)) {
+        let message = Reason::ReplicaDisconnected.tag("not connected to the primary");
+        failed(&message, remedy_for(&message, REMEDY_SEE_DOCS))
+    } else if !is_witness(own) && !health.is_some_and(|health| health.has_all_data.is_yes()) {
         failed(state, "Wait if it is starting or recloning. Otherwise read `journalctl -u regent-supervisor` or `kubectl logs`.")
     } else if !member.standing.is_empty() && (member.standing != "learner" || facts.members().count() > 2) {
         // In a two-member cluster the second member stays a Raft learner, so that case causes no warning.
@@ -163,15 +169,12 @@ fn is_reported_elsewhere(facts: &Facts, member: &MemberView, warning: &str) -> b
         || engine.is_some_and(|engine| versions::check_version(engine, &member.version).message == warning)
 }
 
-fn is_working(member: &MemberView) -> bool {
-    is_witness(member) || (member.server == ServerStatus::Running && matches!(member.role, Role::Primary | Role::Replica))
-}
-
 /// Whether the Raft leader gets reports from `member`, and the member does not report a missing leader.
 fn is_connected(facts: &Facts, member: &MemberView) -> bool {
     let mut views = facts.cluster.iter().chain(facts.get(member, |agent| &agent.cluster));
     let has_reported = member.age_ms.is_some() || (member.leader && facts.own_view(member).is_ok());
-    views.all(|view| view.leader.is_some()) && has_reported && !Reason::MemberUnreachable.is_in(&member.why_not)
+    let is_silent = facts.cluster.as_ref().is_some_and(|view| Health::of(member, view).reachable.known() == Some(false));
+    views.all(|view| view.leader.is_some()) && has_reported && !is_silent
 }
 
 /// Fails unless at least `needed` of `members` replied directly to `regentctl`. The Raft leader's view is not enough to pass a

@@ -9,8 +9,8 @@ use regent_core::member::Input;
 use regent_core::message::{PeerReply, PeerRequest, Role, ServerStatus};
 use regent_core::state::Phase;
 use regent_core::verify::{
-    ChunkDigest, Difference, Pass, PassStep, Reply, StepResult, Table, TableChunk, Verdict, VerifyRequest, VerifyView, arbitrate,
-    can_reclone,
+    ChunkDigest, ChunkRead, Difference, Pass, PassStep, Reply, StepResult, Table, TableChunk, Verdict, VerifyRequest, VerifyView,
+    arbitrate, can_reclone,
 };
 use regent_core::{ClusterState, Epoch, MemberId};
 use regent_engine::Contents;
@@ -19,6 +19,7 @@ use regent_node::clock;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::fatal_reads::FatalReads;
 use super::file::{ProgressFile, SavedProgress};
 use super::responder::{QUERY_TIMEOUT, TABLES_MAX, await_applied, digest_mismatch, read_chunk};
 use crate::event_loop::Event;
@@ -47,6 +48,7 @@ struct Driver {
     saved_at: Instant,
     /// The server has restarted since the last pass began, so the data that it reads from disk need a check.
     server_restarted: bool,
+    fatal_reads: FatalReads,
 }
 
 /// Starts the driver, and enables replies to other members.
@@ -59,7 +61,8 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, state: wa
     }
     let file = ProgressFile::new(&shared.agent_dir);
     let (progress, shared, saved_at) = (file.read(), Arc::clone(shared), Instant::now());
-    let driver = Driver { shared, verifier, state, file, progress, saved_at, server_restarted: true };
+    let driver =
+        Driver { shared, verifier, state, file, progress, saved_at, server_restarted: true, fatal_reads: FatalReads::default() };
     crate::task::spawn(driver.run());
 }
 
@@ -94,6 +97,7 @@ impl Driver {
     async fn reset_if_invalid(&mut self) {
         if self.shared.verify.invalidated.swap(false, Ordering::Relaxed) {
             self.progress = SavedProgress { recloned: self.progress.recloning, ..SavedProgress::default() };
+            self.fatal_reads = FatalReads::default();
             self.file.write(&self.progress).await;
         }
     }
@@ -182,7 +186,7 @@ impl Driver {
         self.file.write(&self.progress).await;
     }
 
-    async fn execute(&self, primary: MemberId, step: PassStep) -> StepResult {
+    async fn execute(&mut self, primary: MemberId, step: PassStep) -> StepResult {
         match step {
             // Ask the primary first: in handling the request, it creates the account that this replica reads with.
             PassStep::Tables(after) => match self.call(primary, VerifyRequest::Tables(after.clone())).await {
@@ -197,7 +201,7 @@ impl Driver {
             }
             PassStep::Own { piece: chunk, reach: target } => {
                 match await_applied(self.verifier.as_ref(), &target, CATCH_UP_TIMEOUT).await {
-                    Ok(()) => to_result(read_chunk(self.verifier.as_ref(), &chunk).await.0),
+                    Ok(()) => self.read_own(&chunk, target).await,
                     Err(reply) => to_result(reply),
                 }
             }
@@ -206,6 +210,27 @@ impl Driver {
             }
             PassStep::Pause(_) | PassStep::Differs { .. } | PassStep::Done => StepResult::Noted,
         }
+    }
+
+    async fn read_own(&mut self, chunk: &TableChunk, position: String) -> StepResult {
+        if self.fatal_reads.is_damaged(&chunk.table, self.shared.crashes.last()) {
+            let (seen, digest_version) = (ChunkDigest::Damaged, self.verifier.digest_version());
+            return StepResult::Look(ChunkRead {
+                seen,
+                until: None,
+                end: None,
+                position,
+                took_us: 0,
+                read_us: 0,
+                digest_version,
+            });
+        }
+        let began = clock::now();
+        let result = to_result(read_chunk(self.verifier.as_ref(), chunk).await.0);
+        if !matches!(result, StepResult::Look(_)) {
+            self.fatal_reads.record_failure(&chunk.table, began);
+        }
+        result
     }
 
     fn chunk_request(&self, chunk: TableChunk, settled: bool, target: Option<String>) -> VerifyRequest {

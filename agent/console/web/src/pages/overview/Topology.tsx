@@ -2,7 +2,7 @@ import { use } from "react";
 import { useCluster } from "../../api/cluster";
 import { DatabaseContext } from "../../api/databases";
 import type { ClusterView, VolumeView } from "../../api/types";
-import type { Member } from "../../model/cluster";
+import { hasAllData, type Member } from "../../model/cluster";
 import { bytes, duration, label, logAmount, NONE } from "../../model/format";
 import { memberState } from "../../model/health";
 import { Badge, Empty } from "../../ui/feedback";
@@ -13,7 +13,7 @@ export function Topology() {
   const others = members.filter((member) => member !== primary);
   const streams = (member: Member) =>
     member.role === "replica" &&
-    member.server === "running" &&
+    hasAllData(member) &&
     !member.unreachable &&
     primary?.server === "running" &&
     !primary.unreachable;

@@ -1,0 +1,270 @@
+//! Decides each member's health, for `regentctl`, the health checks, the metrics, the router and the controller.
+//!
+//! A member's role is not enough: a replica keeps it while it receives or applies nothing.
+
+use serde::ser::SerializeMap as _;
+use serde::{Serialize, Serializer};
+
+use crate::Reason;
+use crate::message::{Receiver, Role, ServerStatus};
+use crate::state::SyncMode;
+use crate::view::{ClusterView, MemberView, ProbeView};
+
+/// The entry of [`MemberView::probes`] that describes a replica's connection to its primary.
+const RECEIVER_PROBE: &str = "receiver";
+/// Readers lose their sessions on an unreadable replica, so an applier gets this long for a restart.
+const STOPPED_APPLIER_LAG_MS: u64 = 5000;
+
+/// The answer to one question about a member. In JSON it is `{"ok": true}`, `{"ok": false, "reason": CODE}` or `{"ok": null}`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Answer {
+    Yes,
+    No(Reason),
+    /// This agent has no recent report of the member.
+    Unknown,
+}
+
+/// What a member can be relied on for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Health {
+    /// Its agent reports.
+    pub reachable: Answer,
+    /// It is a replica that is connected to the primary.
+    pub streaming: Answer,
+    /// It is a replica that applies what it receives.
+    pub applying: Answer,
+    /// It is the running primary, or a replica that streams and applies the current epoch. It may lag.
+    pub has_all_data: Answer,
+    /// It is a replica that could take over.
+    pub promotable: Answer,
+    /// Clients may read from it. A replica that has stopped replicating stays readable until it is known to miss writes.
+    pub readable: Answer,
+    /// The age of the report behind these answers.
+    pub age_ms: Option<u64>,
+}
+
+/// The reasons that bear on health. Reports carry reason codes inside their messages, so this is where they are read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Problems {
+    unreachable: bool,
+    disconnected: bool,
+    pub(crate) applier_stopped: bool,
+    needs_reclone: bool,
+    pub(crate) crashing: bool,
+}
+
+impl Problems {
+    pub(crate) fn parse(message: &str) -> Self {
+        Self {
+            unreachable: Reason::MemberUnreachable.is_in(message),
+            disconnected: Reason::ReplicaDisconnected.is_in(message),
+            applier_stopped: Reason::ApplierStopped.is_in(message),
+            needs_reclone: Reason::RecloneNeeded.is_in(message),
+            crashing: Reason::ServerCrashing.is_in(message),
+        }
+    }
+
+    /// Whether a switchover to this replica would fail, or would not last.
+    pub(crate) fn forbid_switchover(self) -> bool {
+        self.applier_stopped || self.needs_reclone || self.crashing
+    }
+}
+
+impl Health {
+    /// Evaluates `member` as one agent sees it. That agent may be of an older release.
+    #[must_use]
+    pub fn of(member: &MemberView, cluster: &ClusterView) -> Self {
+        let problems = Problems::parse(&member.why_not);
+        let all = |reachable, rest| Self {
+            reachable,
+            streaming: rest,
+            applying: rest,
+            has_all_data: rest,
+            promotable: rest,
+            readable: rest,
+            age_ms: member.age_ms,
+        };
+        match (member.server, member.role) {
+            _ if problems.unreachable => {
+                let no = Answer::No(Reason::MemberUnreachable);
+                Self { promotable: no, ..all(no, Answer::Unknown) }
+            }
+            (ServerStatus::Unknown, _) if member.age_ms.is_none() => all(Answer::Unknown, Answer::Unknown),
+            (ServerStatus::Witness, _) => {
+                all(member.age_ms.map_or(Answer::Unknown, |_| Answer::Yes), Answer::No(Reason::NotReplicating))
+            }
+            (ServerStatus::Running, Role::Replica) => Self::of_replica(member, cluster, problems),
+            (ServerStatus::Running, Role::Primary) => {
+                Self { has_all_data: Answer::Yes, readable: Answer::Yes, ..all(Answer::Yes, Answer::No(Reason::NotReplicating)) }
+            }
+            (ServerStatus::Recloning, _) => all(Answer::Yes, Answer::No(Reason::RecloneNeeded)),
+            (ServerStatus::Running, _) if problems.needs_reclone => all(Answer::Yes, Answer::No(Reason::RecloneNeeded)),
+            (ServerStatus::Running, _) => all(Answer::Yes, Answer::No(Reason::NotReplicating)),
+            _ => all(Answer::Yes, Answer::No(Reason::ServerNotRunning)),
+        }
+    }
+
+    fn of_replica(member: &MemberView, cluster: &ClusterView, problems: Problems) -> Self {
+        // An older agent does not publish the receiver, so its replica counts as connected unless it says otherwise.
+        let receiver = member.probes.get(RECEIVER_PROBE);
+        let streaming =
+            Answer::unless(problems.disconnected || receiver.is_some_and(|probe| !probe.ok), Reason::ReplicaDisconnected);
+        let applying = Answer::unless(problems.applier_stopped, Reason::ApplierStopped);
+        let has_all_data = applying
+            .and(streaming)
+            .and(Answer::unless(problems.needs_reclone, Reason::RecloneNeeded))
+            .and(Answer::unless(member.epoch < cluster.epoch, Reason::NotReplicating));
+        let is_trusted = match cluster.sync.mode {
+            SyncMode::Sync => member.in_sync_set,
+            SyncMode::Degraded => false,
+            SyncMode::Async | SyncMode::Outside => true,
+        };
+        // Views do not show tags such as `nofailover`, but only a candidate has a failover estimate.
+        let is_excluded = receiver.is_some() && member.estimated_failover_ms.is_none();
+        let promotable = has_all_data
+            .and(Answer::unless(!member.why_not.is_empty(), Reason::of(&member.why_not).unwrap_or(Reason::NotReady)))
+            .and(Answer::unless(!is_trusted, Reason::NotInSyncSet))
+            .and(Answer::unless(is_excluded, Reason::NotACandidate));
+        let misses_writes = problems.disconnected && member.lag.is_some_and(|lag| lag > 0);
+        let is_behind = problems.applier_stopped && member.lag_ms.is_some_and(|ms| ms > STOPPED_APPLIER_LAG_MS);
+        let readable = Answer::unless(is_behind, Reason::ApplierStopped)
+            .and(Answer::unless(misses_writes, Reason::ReplicaDisconnected))
+            .and(Answer::unless(member.draining, Reason::NotReady));
+        Self { reachable: Answer::Yes, streaming, applying, has_all_data, promotable, readable, age_ms: member.age_ms }
+    }
+
+    /// Whether it is a running replica that falls further behind with every write.
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        matches!(self.readable, Answer::No(Reason::ApplierStopped | Reason::ReplicaDisconnected))
+    }
+
+    /// The answers, by their names in JSON and in metrics.
+    #[must_use]
+    pub fn answers(&self) -> [(&'static str, Answer); 6] {
+        [
+            ("reachable", self.reachable),
+            ("streaming", self.streaming),
+            ("applying", self.applying),
+            ("has_all_data", self.has_all_data),
+            ("promotable", self.promotable),
+            ("readable", self.readable),
+        ]
+    }
+}
+
+/// The entry of [`MemberView::probes`] for a replica with this `receiver`. Its time is that since the primary's last message.
+#[must_use]
+pub fn receiver_probe(receiver: Option<Receiver>) -> (String, ProbeView) {
+    let ok = receiver.is_some_and(|receiver| receiver.connected);
+    let error = if ok { String::new() } else { Reason::ReplicaDisconnected.tag("not connected") };
+    (RECEIVER_PROBE.to_owned(), ProbeView { ok, ms: receiver.map_or(0.0, |receiver| receiver.silent_ms as f64), error })
+}
+
+/// `cluster` as JSON, with `health` in each member.
+#[must_use]
+pub fn json_with_health(cluster: &ClusterView) -> serde_json::Value {
+    let mut json = serde_json::json!(cluster);
+    for (member, fields) in cluster.members.iter().zip(json["members"].as_array_mut().into_iter().flatten()) {
+        fields["health"] = serde_json::json!(Health::of(member, cluster));
+    }
+    json
+}
+
+impl Answer {
+    #[must_use]
+    pub fn is_yes(self) -> bool {
+        self == Self::Yes
+    }
+
+    /// `None` if unknown.
+    #[must_use]
+    pub fn known(self) -> Option<bool> {
+        (self != Self::Unknown).then_some(self.is_yes())
+    }
+
+    fn unless(is_faulty: bool, reason: Reason) -> Self {
+        if is_faulty { Self::No(reason) } else { Self::Yes }
+    }
+
+    /// The first answer that is not yes.
+    fn and(self, next: Self) -> Self {
+        if self.is_yes() { next } else { self }
+    }
+}
+
+impl Serialize for Answer {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = serializer.serialize_map(None)?;
+        fields.serialize_entry("ok", &self.known())?;
+        if let Self::No(reason) = self {
+            fields.serialize_entry("reason", reason.code())?;
+        }
+        fields.end()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn replica(connected: bool, why_not: Option<Reason>) -> MemberView {
+        MemberView {
+            role: Role::Replica,
+            server: ServerStatus::Running,
+            in_sync_set: true,
+            age_ms: Some(5),
+            lag: Some(3),
+            estimated_failover_ms: Some(100),
+            why_not: why_not.map(|reason| reason.tag("any words")).unwrap_or_default(),
+            probes: [receiver_probe(Some(Receiver { connected, silent_ms: 0, receives: false }))].into(),
+            ..MemberView::default()
+        }
+    }
+
+    fn health(member: &MemberView) -> Health {
+        let mut cluster = ClusterView::default();
+        cluster.sync.mode = SyncMode::Sync;
+        Health::of(member, &cluster)
+    }
+
+    #[test]
+    fn each_fault_withdraws_only_what_it_affects() {
+        let cases = [
+            (replica(true, None), "reachable streaming applying has_all_data promotable readable"),
+            (replica(false, None), "reachable applying readable"),
+            (replica(false, Some(Reason::ReplicaDisconnected)), "reachable applying"),
+            (MemberView { lag: Some(0), ..replica(false, Some(Reason::ReplicaDisconnected)) }, "reachable applying readable"),
+            (replica(true, Some(Reason::ApplierStopped)), "reachable streaming readable"),
+            (MemberView { lag_ms: Some(6000), ..replica(true, Some(Reason::ApplierStopped)) }, "reachable streaming"),
+            (replica(true, Some(Reason::RecloneNeeded)), "reachable streaming applying readable"),
+            (replica(true, Some(Reason::ServerCrashing)), "reachable streaming applying has_all_data readable"),
+            (MemberView { in_sync_set: false, ..replica(true, None) }, "reachable streaming applying has_all_data readable"),
+            (MemberView { server: ServerStatus::Stopped, ..replica(true, None) }, "reachable"),
+            (MemberView { role: Role::Primary, ..replica(false, None) }, "reachable has_all_data readable"),
+            (replica(true, Some(Reason::MemberUnreachable)), ""),
+        ];
+        for (member, expected) in cases {
+            let granted = health(&member).answers().into_iter().filter(|(_, answer)| answer.is_yes()).map(|(name, _)| name);
+            assert_eq!(granted.collect::<Vec<_>>().join(" "), expected, "{member:?}");
+        }
+    }
+
+    #[test]
+    fn silent_member_is_unknown_rather_than_empty() {
+        let silent = json!(health(&replica(true, Some(Reason::MemberUnreachable))));
+        assert_eq!(silent["reachable"], json!({ "ok": false, "reason": "MemberUnreachable" }));
+        assert_eq!(silent["has_all_data"], json!({ "ok": null }));
+        assert_eq!(health(&MemberView::default()).reachable, Answer::Unknown);
+    }
+
+    #[test]
+    fn replica_of_an_older_agent_is_judged_by_its_role() {
+        let older = MemberView { probes: [].into(), estimated_failover_ms: None, ..replica(true, None) };
+        assert_eq!(health(&older).promotable, Answer::Yes);
+    }
+}
