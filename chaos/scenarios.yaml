@@ -101,6 +101,15 @@ rows:
     needs: [root]
     seconds: 120
     run: chaos/transient/run.sh $ENGINE test_strict.py -s
+  - name: transient/health
+    needs: [root]
+    seconds: 240
+    run: chaos/transient/run.sh $ENGINE test_health.py -s
+  - name: transient/repair
+    needs: [root]
+    engines: [mysql, mariadb]
+    seconds: 300
+    run: chaos/transient/run.sh $ENGINE test_repair.py -s
   - name: busy-machine
     needs: [root, micromamba]
     seconds: 240

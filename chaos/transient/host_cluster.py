@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -15,7 +16,7 @@ from hosts import Host, enter_private_network
 from machine import ENGINE, POSTGRES, USER, Install, directory
 from workload import Writer
 
-SERVER, ROUTER = 5000, 6001
+SERVER, ROUTER, READ_ROUTER = 5000, 6001, 6002
 DIGEST = "md5({})" if POSTGRES else "left(sha2({}, 256), 32)"
 _first_rows = itertools.count(1, 1_000_000)
 
@@ -48,7 +49,7 @@ class HostCluster:
             "engine": ENGINE,
             "member": {"id": host.number, "name": host.name},
             "directory": host.agent_directory,
-            "listen": {"host": host.address, "peer": 7001, "api": 8008, "read_write": ROUTER},
+            "listen": {"host": host.address, "peer": 7001, "api": 8008, "read_write": ROUTER, "read_only": READ_ROUTER},
             "members": [entry(member) for member in self.hosts],
             "database": {
                 "data_dir": host.volume / "data",
@@ -65,20 +66,20 @@ class HostCluster:
             "token_file": SECRET,
         }
 
-    def ctl(self, *args: str) -> str:
-        addresses = ",".join(f"{host.address}:8008" for host in self.hosts)
+    def ctl(self, *args: str, hosts: list[Host] | None = None) -> str:
+        addresses = ",".join(f"{host.address}:8008" for host in hosts or self.hosts)
         return run(
             PROGRAMS / "regentctl", "--address", addresses, "--token-file", SECRET, "--token-without-tls", *args, quiet=True
         )
 
-    def configure(self, *assignments: str) -> None:
+    def configure(self, *assignments: str) -> str:
         """Changes the cluster configuration, which needs TLS."""
         login = [
             f"--address=https://{self.wait_healthy().address}:8008",
             f"--cacert={self.home}/tls/ca.pem",
             f"--token-file={SECRET}",
         ]
-        run(PROGRAMS / "regentctl", *login, "config", "set", *assignments)
+        return run(PROGRAMS / "regentctl", *login, "config", "set", *assignments)
 
     def view(self) -> Any:  # noqa: ANN401
         return json.loads(self.ctl("list", "-o", "json"))
@@ -110,9 +111,9 @@ class HostCluster:
     def client(self, host: Host, port: int = SERVER) -> Client:
         return Client(self.install, port, "app", host.address)
 
-    def admin_sql(self, host: Host, text: str) -> None:
+    def admin_sql(self, host: Host, text: str) -> str:
         """The agent's account logs in only from its own host."""
-        run(*host.inside(), *Client(self.install, SERVER, "regent").session(), stdin=text)
+        return run(*host.inside(), *Client(self.install, SERVER, "regent").session(), stdin=text, quiet=True).strip()
 
     def switch_over(self, to: Host) -> None:
         self.ctl("switchover", "--yes", "--to", to.name)
@@ -126,6 +127,20 @@ class HostCluster:
         doublings = "".join(f"INSERT INTO big SELECT id + {2**bit}, repeat({text}, 8) FROM big;" for bit in range(17))
         table = "CREATE TABLE big (id int PRIMARY KEY, w varchar(300)); INSERT INTO big VALUES (0, '');"
         self.client(self.wait_healthy()).sql(table + doublings)
+
+
+@contextmanager
+def open_session(client: Client, statements: str = "") -> Iterator[None]:
+    """Runs the statements, goes on after errors, and stays connected."""
+    command = [*client.session()[:-1], "--set=ON_ERROR_STOP=0" if POSTGRES else "--force", "app"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        try:
+            assert process.stdin
+            process.stdin.write(statements.encode())
+            process.stdin.flush()
+            yield
+        finally:
+            process.kill()
 
 
 @contextmanager

@@ -129,6 +129,12 @@ class Host:
             yield
 
     @contextmanager
+    def cut_off_from(self, port: int) -> Iterator[None]:
+        """Established connections to this port carry nothing in either direction."""
+        with self._filter(f"iif eth0 tcp sport {port} drop", f"oif eth0 tcp dport {port} drop"):
+            yield
+
+    @contextmanager
     def server_stopped(self) -> Iterator[None]:
         """The server's processes get SIGSTOP, so they hang and write nothing more into the log."""
         pids = {pid for pid in self._pids() if not _is_regent(pid)}

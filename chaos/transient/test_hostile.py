@@ -11,7 +11,7 @@ from resource import RLIMIT_NOFILE, getrlimit, setrlimit
 import pytest
 from client import Client
 from commands import error_of, step, wait_for
-from host_cluster import SERVER, started
+from host_cluster import SERVER, open_session, started
 from hosts import CLIENT
 from machine import ENGINE, POSTGRES
 
@@ -75,19 +75,6 @@ def unharmed(cluster):
     assert cluster.wait_healthy() == primary
     assert (cluster.servers(), data_directories(cluster), cluster.view()["epoch"]) == before
     writer.check(cluster.client(primary).sql)
-
-
-@contextmanager
-def open_session(client, statements=""):
-    """Runs the statements, goes on after errors, and stays connected."""
-    command = [*client.session()[:-1], "--set=ON_ERROR_STOP=0" if POSTGRES else "--force", "app"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
-        try:
-            process.stdin.write(statements.encode())
-            process.stdin.flush()
-            yield
-        finally:
-            process.kill()
 
 
 def hold_and_expect(cluster, resource):
