@@ -47,6 +47,11 @@ def surfaces(cluster, primary, replica):
     def member_of(view):
         return next(member for member in view["members"] if member["name"] == replica.name)
 
+    def passes(path):
+        return is_up and get(replica, path)[0] == 200
+
+    # One timeout stands for all requests to a lost host.
+    is_up = get(replica, "/liveness")[0] == 200
     listed = member_of(json.loads(ctl("list", "-o", "json")))
     row = next(line.split() for line in ctl("list").splitlines() if line.startswith(f" {replica.name} "))
     return {
@@ -55,12 +60,12 @@ def surfaces(cluster, primary, replica):
         "list: has_all_data": listed.get("health", {}).get("has_all_data", {}).get("ok") is True,
         "list: promotable": listed.get("health", {}).get("promotable", {}).get("ok") is True,
         "/cluster: state": member_of(json.loads(get(primary, "/cluster")[1]))["state"] == "streaming",
-        "/replica": get(replica, "/replica")[0] == 200,
-        "/replica?replication_state": get(replica, "/replica?replication_state=streaming")[0] == 200,
-        "/sync": get(replica, "/sync")[0] == 200,
-        "/readiness": get(replica, "/readiness")[0] == 200,
-        "regent_candidate": gauge(replica, "regent_candidate") == ["1"],
-        "regent_health": gauge(replica, "regent_health", 'what="has_all_data"') == ["1"],
+        "/replica": passes("/replica"),
+        "/replica?replication_state": passes("/replica?replication_state=streaming"),
+        "/sync": passes("/sync"),
+        "/readiness": passes("/readiness"),
+        "regent_candidate": is_up and gauge(replica, "regent_candidate") == ["1"],
+        "regent_health": is_up and gauge(replica, "regent_health", 'what="has_all_data"') == ["1"],
     }
 
 

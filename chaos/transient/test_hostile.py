@@ -3,7 +3,6 @@
 import os
 import socket
 import struct
-import subprocess
 import time
 from contextlib import ExitStack, contextmanager
 from resource import RLIMIT_NOFILE, getrlimit, setrlimit

@@ -61,7 +61,9 @@ def test_forced_failover_passes_over_what_no_replica_can_apply(cluster, restarte
                 host.start("supervisor")
             host.start("agent")
         wait_for("a failover without a candidate", lambda: "no member can be promoted" in cluster.ctl("list", hosts=replicas), 60)
-        assert re.search(rf"(?m)^ {successor.name} .*(ApplierStopped|RecloneNeeded)", listed := cluster.ctl("list", hosts=replicas)), listed
+        assert re.search(
+            rf"(?m)^ {successor.name} .*(ApplierStopped|RecloneNeeded)", listed := cluster.ctl("list", hosts=replicas)
+        ), listed
         step(cluster.ctl("failover", "--to", successor.name, "--allow-data-loss", "--yes", hosts=replicas))
         cluster.client(successor).sql("INSERT INTO written VALUES (4)")
         promotion = cluster.view()["history"][-1]
@@ -150,4 +152,6 @@ def test_binlogs_are_purged_before_they_fill_the_volume_unless_a_member_needs_th
         rounds = itertools.count()
         write_binlog(lambda: next(rounds) == 8)
         assert cluster.wait_healthy() == primary and (replica.volume / "data").stat().st_ino == inode
-        wait_for_answer(cluster.client(primary).sql("CHECKSUM TABLE big"), lambda: cluster.client(replica).sql("CHECKSUM TABLE big"))
+        wait_for_answer(
+            cluster.client(primary).sql("CHECKSUM TABLE big"), lambda: cluster.client(replica).sql("CHECKSUM TABLE big")
+        )
