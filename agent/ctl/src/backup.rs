@@ -37,11 +37,13 @@ pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output
                 "/backups",
                 &json!({ "bases": status.bases, "dumps": status.dumps, "window": status.window, "restorable_ms": status.restorable_ms }),
                 || format!("{tables}{}\n{}", format_recovery_window(&status), format_summary(&status, Timestamp::now())),
-            )
+            )?;
+            require_read(&status)
         }
         BackupCommand::Status => {
             let status = fetch_status(client, &view).await?;
             crate::print_status(output, "/backups", &status, || format_summary(&status, Timestamp::now()))?;
+            require_read(&status)?;
             let is_healthy = find_problem(&status, Timestamp::now()).is_none() && status.restorable_ms.is_some();
             is_healthy.then_some(()).ok_or_else(|| Failure::Refused("the backups need attention: see above".to_owned()))
         }
@@ -76,19 +78,22 @@ async fn request_backup<'v>(
     }
 }
 
-/// Fetches the status of the primary's archiver, once that has read the repository. Until then its list of backups is empty.
+/// Fetches the status of the primary's archiver, and gives a new one time to read the repository.
 async fn fetch_status(client: &Client, view: &ClusterView) -> Result<BackupStatus, Failure> {
     let deadline = Instant::now() + SCAN_WAIT;
     loop {
         let status = ask_primary(client, view).await?;
-        if status.archives || find_problem(&status, Timestamp::now()).is_some() {
+        let is_final = status.archives || find_problem(&status, Timestamp::now()).is_some();
+        if is_final || !Serving::of(view).ok || Instant::now() > deadline {
             return Ok(status);
-        }
-        if !Serving::of(view).ok || Instant::now() + Duration::from_millis(500) > deadline {
-            return Err(unknown_backups("the primary's archiver has not read the repository"));
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
+}
+
+/// An archiver that has not read the repository reports no backups, which must not pass for an empty repository.
+fn require_read(status: &BackupStatus) -> Result<(), Failure> {
+    status.archives.then_some(()).ok_or_else(|| unknown_backups("the primary's archiver has not read the repository"))
 }
 
 fn unknown_backups(cause: &str) -> Failure {
