@@ -29,7 +29,7 @@ pub use mariadb::{record_start, truncate_prepared};
 pub use mysql::truncate;
 
 /// The binlog index. Its base name comes from `--log-bin`.
-const INDEX_FILE: &str = "binlog.index";
+pub(crate) const INDEX_FILE: &str = "binlog.index";
 /// The most recently removed transactions, as a binlog that `mysqlbinlog` can read.
 const SAVED_TAIL: &str = "unacknowledged.binlog";
 /// Enough of an event body to identify its GTID or its table.
@@ -120,7 +120,7 @@ fn newest_binlog(data_dir: &Path) -> Result<Option<String>, Error> {
     Ok(index.lines().last().filter(|name| !name.is_empty()).map(str::to_owned))
 }
 
-fn read(path: &Path) -> Result<Option<String>, Error> {
+pub(crate) fn read(path: &Path) -> Result<Option<String>, Error> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

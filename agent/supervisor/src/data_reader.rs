@@ -8,6 +8,7 @@ use regent_sys::fs;
 
 use crate::agent_link::Ticket;
 use crate::error::Error;
+use crate::old_logs;
 use crate::options::is_plain_relative;
 use crate::protocol::{DataRead, RpcReply};
 use crate::wake::Waker;
@@ -30,6 +31,8 @@ impl DataReader {
             for (ticket, request) in queue {
                 let words = match request {
                     DataRead::SaveRelayLogs => crate::relay::save(&data_dir).map(|saved| saved.display().to_string()),
+                    DataRead::OldLogs => old_logs::list(&data_dir).map(|logs| serde_json::json!(logs).to_string()),
+                    DataRead::RemoveOldLogs { last } => old_logs::remove_through(&data_dir, &last).map(|()| String::new()),
                     request => read(&data_dir, &request).map(hex::encode),
                 };
                 let _ = send.send((ticket, words.map(|words| RpcReply::Said { words })));

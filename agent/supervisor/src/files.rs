@@ -22,6 +22,7 @@ pub(crate) fn prepare_start(options: &Options, account: Option<&Account>, start:
         remove(&path)?;
     }
     write_all(options, account, &start.files)?;
+    crate::old_logs::repair_binlog_index(&options.data_dir)?;
     let may_start = truncate_binlog(options, start);
     if start.cut_relay_log {
         let parts = usize::try_from(crate::torn_relay::truncate(&options.data_dir)?).unwrap_or(usize::MAX);

@@ -36,6 +36,7 @@ mod launch;
 mod leftover;
 mod log;
 mod old_binaries;
+mod old_logs;
 mod options;
 mod outer;
 pub mod persisted;

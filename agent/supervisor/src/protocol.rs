@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::compat::protocol::*;
 pub use job::{ExternalDir, Job, Tool};
-pub use reply::{Exited, Hello, Refusal, RefusalKind, RpcReply, Usage};
+pub use reply::{Exited, Hello, LogPoint, OldLog, OldLogs, Refusal, RefusalKind, RpcReply, Usage};
 pub use rpc::{DataRead, Expiry, Rpc, StopMode};
 pub use start::{FileContent, FormerPrimary, Start, StartRepair};
 

@@ -112,6 +112,13 @@ pub(crate) fn timelines_with_wal(pg_wal: &Path) -> Result<BTreeSet<u32>, Error> 
     Ok(list(pg_wal)?.0.into_iter().map(|segment| segment.timeline).collect())
 }
 
+/// The names of the segments with the two halves of their numbers, lowest first.
+pub(crate) fn segments_by_position(pg_wal: &Path) -> Result<Vec<(String, (u32, u32))>, Error> {
+    let mut segments: Vec<_> = list(pg_wal)?.0.iter().map(|segment| (segment.to_string(), (segment.high, segment.low))).collect();
+    segments.sort_by_key(|(_, number)| *number);
+    Ok(segments)
+}
+
 /// The segments, and the timelines that have a history file.
 fn list(pg_wal: &Path) -> Result<(BTreeSet<SegmentName>, BTreeSet<u32>), Error> {
     let (mut segments, mut histories) = (BTreeSet::new(), BTreeSet::new());

@@ -13,7 +13,7 @@ use crate::block_device::BlockDevice;
 use crate::clock::Clocks;
 use crate::error::Error;
 use crate::probe::ProbeTask;
-use crate::protocol::{Event, Expiry, Hello, PROTOCOL_VERSION, Request, Rpc, RpcReply, Start, StopMode};
+use crate::protocol::{DataRead, Event, Expiry, Hello, PROTOCOL_VERSION, Request, Rpc, RpcReply, Start, StopMode};
 use crate::switch::ArmRequest;
 use crate::worker::Task;
 
@@ -99,6 +99,9 @@ impl Daemon {
             }
             Rpc::Log => Ok(Some(RpcReply::Said { words: self.log.recent() })),
             Rpc::Usage => self.usage_meter.request(ticket).map(|()| None),
+            Rpc::ReadData(read @ (DataRead::OldLogs | DataRead::RemoveOldLogs { .. })) if self.job.is_none() => {
+                self.data_reader.request(ticket, read).map(|()| None)
+            }
             Rpc::ReadData(read) => self.running_server().and_then(|_| self.data_reader.request(ticket, read)).map(|()| None),
             Rpc::Exit => self.exit(ticket),
         }

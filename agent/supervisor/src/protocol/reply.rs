@@ -209,7 +209,42 @@ impl Hello {
         self.is_at_least([0, 11])
     }
 
+    /// Whether the supervisor knows [`super::DataRead::OldLogs`].
+    #[must_use]
+    pub fn removes_old_logs(&self) -> bool {
+        self.is_at_least([0, 12])
+    }
+
     fn is_at_least(&self, version: [u32; 2]) -> bool {
         self.build.as_ref().is_some_and(|build| build.0.split('.').map_while(|number| number.parse::<u32>().ok()).ge(version))
     }
+}
+
+/// The binlogs or WAL segments that the server itself no longer needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OldLogs {
+    /// The oldest few, oldest first.
+    pub files: Vec<OldLog>,
+    /// The server has everything up to here, and usually more.
+    pub held: Option<LogPoint>,
+    /// The size of all binlogs or WAL segments.
+    pub total_bytes: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OldLog {
+    pub name: String,
+    pub bytes: u64,
+    pub end: LogPoint,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LogPoint {
+    Lsn(u64),
+    /// The first events of the binlog that begins here, in hexadecimal.
+    BinlogHead(String),
 }

@@ -119,6 +119,10 @@ pub enum DataRead {
     /// All relay logs, as hard links in a new directory beside the data directory. The reply names it. See
     /// [`super::Hello::saves_relay_logs`].
     SaveRelayLogs,
+    /// The reply is [`super::OldLogs`] as JSON. The server need not run. See [`super::Hello::removes_old_logs`].
+    OldLogs,
+    /// Deletes the files that [`Self::OldLogs`] lists, up to and including this one.
+    RemoveOldLogs { last: String },
 }
 
 impl DataRead {
