@@ -21,6 +21,7 @@ pub(crate) fn run(path: &Path, service: Option<&str>) -> anyhow::Result<()> {
         None => check_agent(&config).and_then(|()| check_archiver(&config))?,
     }
     config.virtual_ip.iter().try_for_each(regent_setup::virtual_ip::preflight)?;
+    check_supervisor(&config)?;
     check_as_service_users(&config, path)?;
     let warnings = check_server(&config)?;
     println!("{}: good; member {} of {} ({})", path.display(), config.member.name, config.cluster, config.engine);
@@ -50,6 +51,20 @@ fn check_archiver(config: &Config) -> anyhow::Result<()> {
         regent_consensus::tls::install_provider();
         setup::check_engine(config)?;
         regent_archive::Repository::open(&backup.settings())?;
+    }
+    Ok(())
+}
+
+/// Checks what a start as root would refuse: an unknown user, and a link that leads out of a directory that another user owns.
+fn check_supervisor(config: &Config) -> anyhow::Result<()> {
+    if let Some(supervisor) = &config.supervisor {
+        regent_supervisor::command_as(supervisor.user.as_deref(), supervisor.root.as_deref(), false, Path::new("true"))
+            .context("supervisor.user")?;
+    }
+    let database = config.database.iter().flat_map(|database| [&database.data_dir, &database.run_dir]);
+    for path in database.chain([&config.directory]) {
+        let refused = fs::pin(path).err().filter(|error| error.kind() != std::io::ErrorKind::NotFound && fs::is_root());
+        refused.map_or(Ok(()), Err).with_context(|| format!("cannot use {}", path.display()))?;
     }
     Ok(())
 }

@@ -9,9 +9,9 @@ use std::io::{self, Write};
 
 use prometheus::proto::MetricFamily;
 use regent_access::WITHHELD;
+use regent_core::compat;
 use regent_core::message::PeerReply;
 use regent_core::versions::DATA_TOO_NEW;
-use regent_core::{Reason, compat};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::ser::{CharEscape, CompactFormatter, Formatter, Serializer};
@@ -72,9 +72,9 @@ fn redact(text: &str) -> String {
     }
     // Keep these phrases, because released clients match them instead of a code.
     let prefixes = [compat::UNREACHABLE, compat::NEW_PASSWORDS].into_iter().filter(|phrase| text.starts_with(phrase));
-    let phrases = [DATA_TOO_NEW, "write probe: "].into_iter().filter(|phrase| text.contains(phrase));
+    let phrases = [DATA_TOO_NEW, compat::WRITE_PROBE].into_iter().filter(|phrase| text.contains(phrase));
     let kept: Vec<_> = prefixes.chain(phrases).map(|phrase| phrase.trim_end_matches(": ")).chain([WITHHELD]).collect();
-    let mut reasons: Vec<_> = Reason::CATALOG.iter().map(|(reason, ..)| *reason).filter(|reason| reason.is_in(text)).collect();
+    let mut reasons: Vec<_> = regent_core::Reasons::parse(text).iter().collect();
     reasons.sort_by_key(|reason| text.find(reason.code()).unwrap_or(usize::MAX));
     reasons.into_iter().fold(kept.join(": "), |message, reason| reason.tag(message))
 }

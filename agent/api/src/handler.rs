@@ -111,6 +111,7 @@ impl Handler {
             | "/passwords"
             | "/cut"
             | "/kill"
+            | "/skip-transaction"
             | "/objects"
             | "/sql"
             | "/notifications/test" => ("POST", &[Method::POST]),

@@ -80,9 +80,11 @@ impl Check {
         let primary = is_primary(member, cluster);
         let health = Health::of(member, cluster);
         let streams = query.get("replication_state").is_none() || health.streaming.is_yes();
-        let is_wanted = member.role == Role::Replica && streams && lag.is_none_or(|lag| lag.allows(member));
-        let replica = is_wanted && health.readable.is_yes();
-        let replicates = is_wanted && member.server == ServerStatus::Running && !health.is_stale();
+        let is_wanted = member.role == Role::Replica && member.server == ServerStatus::Running && streams;
+        let is_wanted = is_wanted && lag.is_none_or(|lag| lag.allows(member) && health.readable.known().is_some());
+        // Reads go on without a quorum, unless the check asks for recent data.
+        let replica = is_wanted && health.readable.known() != Some(false);
+        let replicates = is_wanted && !health.is_stale();
         let in_sync = member.in_sync_set && cluster.sync.mode == SyncMode::Sync;
         Ok(match self {
             Self::Primary => primary,
@@ -90,9 +92,9 @@ impl Check {
             Self::ReadOnly => primary || replica,
             // A member that drains its clients stays ready, because it acknowledges commits and its router works.
             Self::Readiness => primary || replicates,
-            Self::Sync => replica && in_sync,
+            Self::Sync => is_wanted && health.readable.is_yes() && in_sync,
             Self::Async => replica && !in_sync,
-            Self::ReadOnlySync => primary || (replica && in_sync),
+            Self::ReadOnlySync => primary || (is_wanted && health.readable.is_yes() && in_sync),
             Self::StandbyLeader => false,
             Self::Health => member.server == ServerStatus::Running,
             Self::Liveness => alive,

@@ -17,12 +17,13 @@ use tokio::sync::Semaphore;
 use crate::ActError;
 use crate::body::{Reply, reply};
 
-pub(crate) const PATHS: [&str; 10] = [
+pub(crate) const PATHS: [&str; 11] = [
     "/configuration",
     "/objects",
     "/parameters",
     "/restart",
     "/kill",
+    "/skip-transaction",
     "/sql",
     "/unlogged-tables",
     "/warming",

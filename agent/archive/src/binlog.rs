@@ -74,6 +74,13 @@ pub(crate) enum StopReason {
     Rejected,
 }
 
+/// The position at which the binlog with these first events begins.
+#[must_use]
+pub fn binlog_start(engine: EngineKind, head: &[u8]) -> Option<Position> {
+    let mut scanner = Scanner::new(engine, Position::empty(engine));
+    scanner.scan(head, &mut |_| false).ok().map(|_| scanner.position)
+}
+
 /// Scans binlog files incrementally. Buffer boundaries do not affect the result.
 #[derive(Clone, Debug)]
 pub(crate) struct Scanner {

@@ -51,17 +51,21 @@ impl Damage {
         }
     }
 
+    pub(crate) fn causes(&self) -> regent_core::Reasons {
+        regent_core::Reasons::parse(&self.reason)
+    }
+
     /// Whether the configured key does not decrypt the object, which may be intact.
     #[must_use]
     pub fn needs_another_key(&self) -> bool {
-        Reason::BackupKeyInvalid.is_in(&self.reason)
+        self.causes().has(Reason::BackupKeyInvalid)
     }
 
     /// Whether this is a base backup or dump from before `time` that was moved to an offline storage class.
     #[must_use]
     pub fn is_offline_before(&self, time: Timestamp) -> bool {
         let taken = base_of(self.object.trim_start_matches(name::DUMPS)).and_then(|base| base.time());
-        Reason::BackupOffline.is_in(&self.reason) && taken.is_some_and(|taken| taken < time)
+        self.causes().has(Reason::BackupOffline) && taken.is_some_and(|taken| taken < time)
     }
 
     /// Formats the first few entries, and counts the rest.

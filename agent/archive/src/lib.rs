@@ -59,6 +59,7 @@ mod write_times;
 
 pub use crate::compat::root::*;
 pub use agent_client::Agent;
+pub use binlog::binlog_start;
 pub use catalogue::{Catalogue, Plan, RecoveryTarget, Refusal, Span};
 pub use damage::Damage;
 pub use disposal_log::DisposalLog;

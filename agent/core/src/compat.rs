@@ -18,15 +18,41 @@ pub const UNREACHABLE: &str = "silent";
 /// Begins a message with [`Reason::PasswordRotationPending`].
 pub const NEW_PASSWORDS: &str = "new passwords";
 
-pub(crate) fn has_released_wording(reason: Reason, message: &str) -> bool {
-    match reason {
-        Reason::ServerUnhealthy => message.starts_with(UNHEALTHY),
-        Reason::ServerStalled => message.starts_with(STALLED),
-        Reason::MemberUnreachable => message.starts_with(UNREACHABLE),
-        Reason::PasswordRotationPending => message.starts_with(NEW_PASSWORDS),
-        Reason::NotAStandby => message.contains(NOT_A_STANDBY),
-        Reason::DataTooNew => message.contains(DATA_TOO_NEW),
-        Reason::DataMismatch => message.contains(DATA_MISMATCH),
-        _ => false,
-    }
+/// Begins a problem of a primary whose test write fails. Newer agents also send a [`crate::serving::WriteBlocker`].
+pub const WRITE_PROBE: &str = "write probe: ";
+/// Begins the cause of a restore's promotion, which has no [`crate::state::PromotionReason`] of its own.
+pub(crate) const RESTORED: &str = "restored: ";
+/// Precedes the cause of a failed start.
+pub(crate) const DID_NOT_START: &str = "it did not start: ";
+/// Precedes a process's exit code and its last output.
+pub const EXITED_WITH: &str = " exited with ";
+
+/// Whether a promotion with this `why` was that of a restore.
+#[must_use]
+pub fn is_restore(why: &str) -> bool {
+    why.starts_with(RESTORED)
+}
+
+pub(crate) fn reports_failed_write(why_not: &str) -> bool {
+    why_not.contains(WRITE_PROBE)
+}
+
+/// The exit code and the last output of a server that did not start, or could not create its data.
+#[must_use]
+pub fn failed_start_output(why_not: &str) -> Option<&str> {
+    let (context, output) = why_not.split_once(EXITED_WITH)?;
+    (context.contains(DID_NOT_START) || context.contains("initialise")).then_some(output)
+}
+
+pub(crate) fn reasons_by_wording(message: &str) -> impl Iterator<Item = Reason> {
+    let found = [
+        (Reason::ServerUnhealthy, message.starts_with(UNHEALTHY)),
+        (Reason::ServerStalled, message.starts_with(STALLED)),
+        (Reason::MemberUnreachable, message.starts_with(UNREACHABLE)),
+        (Reason::PasswordRotationPending, message.starts_with(NEW_PASSWORDS)),
+        (Reason::NotAStandby, message.contains(NOT_A_STANDBY)),
+        (Reason::DataTooNew, message.contains(DATA_TOO_NEW)),
+        (Reason::DataMismatch, message.contains(DATA_MISMATCH)),
+    ];
+    found.into_iter().filter_map(|(reason, is_found)| is_found.then_some(reason))
 }

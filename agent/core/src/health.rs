@@ -5,15 +5,17 @@
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
 
-use crate::Reason;
 use crate::message::{Receiver, Role, ServerStatus};
 use crate::state::SyncMode;
 use crate::view::{ClusterView, MemberView, ProbeView};
+use crate::{Reason, Reasons};
 
 /// The entry of [`MemberView::probes`] that describes a replica's connection to its primary.
 const RECEIVER_PROBE: &str = "receiver";
 /// Readers lose their sessions on an unreadable replica, so an applier gets this long for a restart.
 const STOPPED_APPLIER_LAG_MS: u64 = 5000;
+/// Two heartbeats, and the time until the next report.
+const HEARD_WITHIN_MS: f64 = 2500.0;
 
 /// The answer to one question about a member. In JSON it is `{"ok": true}`, `{"ok": false, "reason": CODE}` or `{"ok": null}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,43 +42,20 @@ pub struct Health {
     /// It is a replica that could take over.
     pub promotable: Answer,
     /// Clients may read from it. A replica that has stopped replicating stays readable until it is known to miss writes.
+    /// It is unknown if the replica has also lost contact with the Raft leader.
     pub readable: Answer,
     /// The age of the report behind these answers.
     pub age_ms: Option<u64>,
 }
 
-/// The reasons that bear on health. Reports carry reason codes inside their messages, so this is where they are read.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Problems {
-    unreachable: bool,
-    disconnected: bool,
-    pub(crate) applier_stopped: bool,
-    needs_reclone: bool,
-    pub(crate) crashing: bool,
-}
-
-impl Problems {
-    pub(crate) fn parse(message: &str) -> Self {
-        Self {
-            unreachable: Reason::MemberUnreachable.is_in(message),
-            disconnected: Reason::ReplicaDisconnected.is_in(message),
-            applier_stopped: Reason::ApplierStopped.is_in(message),
-            needs_reclone: Reason::RecloneNeeded.is_in(message),
-            crashing: Reason::ServerCrashing.is_in(message),
-        }
-    }
-
-    /// Whether a switchover to this replica would fail, or would not last.
-    pub(crate) fn forbid_switchover(self) -> bool {
-        self.applier_stopped || self.needs_reclone || self.crashing
-    }
-}
+/// A switchover to a replica with one of these problems would fail, or would not last.
+pub(crate) const FORBID_SWITCHOVER: [Reason; 3] = [Reason::ApplierStopped, Reason::RecloneNeeded, Reason::ServerCrashing];
 
 impl Health {
     /// Evaluates `member` as one agent sees it. That agent may be of an older release.
     #[must_use]
     pub fn of(member: &MemberView, cluster: &ClusterView) -> Self {
-        let problems = Problems::parse(&member.why_not);
+        let problems = member.problems();
         let all = |reachable, rest| Self {
             reachable,
             streaming: rest,
@@ -87,7 +66,7 @@ impl Health {
             age_ms: member.age_ms,
         };
         match (member.server, member.role) {
-            _ if problems.unreachable => {
+            _ if problems.has(Reason::MemberUnreachable) => {
                 let no = Answer::No(Reason::MemberUnreachable);
                 Self { promotable: no, ..all(no, Answer::Unknown) }
             }
@@ -100,21 +79,25 @@ impl Health {
                 Self { has_all_data: Answer::Yes, readable: Answer::Yes, ..all(Answer::Yes, Answer::No(Reason::NotReplicating)) }
             }
             (ServerStatus::Recloning, _) => all(Answer::Yes, Answer::No(Reason::RecloneNeeded)),
-            (ServerStatus::Running, _) if problems.needs_reclone => all(Answer::Yes, Answer::No(Reason::RecloneNeeded)),
+            (ServerStatus::Running, _) if problems.has(Reason::RecloneNeeded) => {
+                all(Answer::Yes, Answer::No(Reason::RecloneNeeded))
+            }
             (ServerStatus::Running, _) => all(Answer::Yes, Answer::No(Reason::NotReplicating)),
             _ => all(Answer::Yes, Answer::No(Reason::ServerNotRunning)),
         }
     }
 
-    fn of_replica(member: &MemberView, cluster: &ClusterView, problems: Problems) -> Self {
+    fn of_replica(member: &MemberView, cluster: &ClusterView, problems: Reasons) -> Self {
         // An older agent does not publish the receiver, so its replica counts as connected unless it says otherwise.
         let receiver = member.probes.get(RECEIVER_PROBE);
-        let streaming =
-            Answer::unless(problems.disconnected || receiver.is_some_and(|probe| !probe.ok), Reason::ReplicaDisconnected);
-        let applying = Answer::unless(problems.applier_stopped, Reason::ApplierStopped);
+        let streaming = Answer::unless(
+            problems.has(Reason::ReplicaDisconnected) || receiver.is_some_and(|probe| !probe.ok),
+            Reason::ReplicaDisconnected,
+        );
+        let applying = Answer::unless(problems.has(Reason::ApplierStopped), Reason::ApplierStopped);
         let has_all_data = applying
             .and(streaming)
-            .and(Answer::unless(problems.needs_reclone, Reason::RecloneNeeded))
+            .and(Answer::unless(problems.has(Reason::RecloneNeeded), Reason::RecloneNeeded))
             .and(Answer::unless(member.epoch < cluster.epoch, Reason::NotReplicating));
         let is_trusted = match cluster.sync.mode {
             SyncMode::Sync => member.in_sync_set,
@@ -124,14 +107,18 @@ impl Health {
         // Views do not show tags such as `nofailover`, but only a candidate has a failover estimate.
         let is_excluded = receiver.is_some() && member.estimated_failover_ms.is_none();
         let promotable = has_all_data
-            .and(Answer::unless(!member.why_not.is_empty(), Reason::of(&member.why_not).unwrap_or(Reason::NotReady)))
+            .and(Answer::unless(!member.why_not.is_empty(), member.main_problem().unwrap_or(Reason::NotReady)))
             .and(Answer::unless(!is_trusted, Reason::NotInSyncSet))
             .and(Answer::unless(is_excluded, Reason::NotACandidate));
-        let misses_writes = problems.disconnected && member.lag.is_some_and(|lag| lag > 0);
-        let is_behind = problems.applier_stopped && member.lag_ms.is_some_and(|ms| ms > STOPPED_APPLIER_LAG_MS);
+        let has_all_writes = match member.lag {
+            _ if !problems.has(Reason::ReplicaDisconnected) => Answer::Yes,
+            Some(lag) => Answer::unless(lag > 0, Reason::ReplicaDisconnected),
+            None => Answer::Unknown,
+        };
+        let is_behind = problems.has(Reason::ApplierStopped) && member.lag_ms.is_some_and(|ms| ms > STOPPED_APPLIER_LAG_MS);
         let readable = Answer::unless(is_behind, Reason::ApplierStopped)
-            .and(Answer::unless(misses_writes, Reason::ReplicaDisconnected))
-            .and(Answer::unless(member.draining, Reason::NotReady));
+            .and(Answer::unless(member.draining, Reason::NotReady))
+            .and(has_all_writes);
         Self { reachable: Answer::Yes, streaming, applying, has_all_data, promotable, readable, age_ms: member.age_ms }
     }
 
@@ -161,6 +148,12 @@ pub fn receiver_probe(receiver: Option<Receiver>) -> (String, ProbeView) {
     let ok = receiver.is_some_and(|receiver| receiver.connected);
     let error = if ok { String::new() } else { Reason::ReplicaDisconnected.tag("not connected") };
     (RECEIVER_PROBE.to_owned(), ProbeView { ok, ms: receiver.map_or(0.0, |receiver| receiver.silent_ms as f64), error })
+}
+
+/// Whether `replica` has had a message from its primary in the last moments.
+pub(crate) fn hears_primary(replica: &MemberView) -> bool {
+    let silent_ms = replica.probes.get(RECEIVER_PROBE).filter(|probe| probe.ok).zip(replica.age_ms);
+    silent_ms.is_some_and(|(probe, age_ms)| probe.ms + (age_ms as f64) < HEARD_WITHIN_MS)
 }
 
 /// `cluster` as JSON, with `health` in each member.
@@ -239,6 +232,7 @@ mod tests {
             (replica(false, None), "reachable applying readable"),
             (replica(false, Some(Reason::ReplicaDisconnected)), "reachable applying"),
             (MemberView { lag: Some(0), ..replica(false, Some(Reason::ReplicaDisconnected)) }, "reachable applying readable"),
+            (MemberView { lag: None, ..replica(false, Some(Reason::ReplicaDisconnected)) }, "reachable applying"),
             (replica(true, Some(Reason::ApplierStopped)), "reachable streaming readable"),
             (MemberView { lag_ms: Some(6000), ..replica(true, Some(Reason::ApplierStopped)) }, "reachable streaming"),
             (replica(true, Some(Reason::RecloneNeeded)), "reachable streaming applying readable"),

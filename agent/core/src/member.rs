@@ -152,6 +152,8 @@ pub struct Member {
     pub(crate) server_version: String,
     /// When the server was last fully caught up with its primary, on the current replication connection.
     pub(crate) caught_up_at: Option<Clocks>,
+    /// Since when the primary is known to have written more than this replica has received.
+    pub(crate) behind_since: Option<Clocks>,
     apply_time: apply_time::ApplyTime,
     pub(crate) last_renew: Option<Clocks>,
     /// When the leader last replied.
@@ -273,6 +275,7 @@ impl Member {
             status: None,
             server_version: String::new(),
             caught_up_at: None,
+            behind_since: None,
             apply_time: apply_time::ApplyTime::default(),
             last_renew: None,
             last_reply: None,

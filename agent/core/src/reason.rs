@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::compat;
+use crate::Reasons;
 
 macro_rules! reasons {
     ($($code:ident: $meaning:literal, $next_step:literal;)+) => {
@@ -224,6 +224,11 @@ reasons! {
         "Add primary keys: see docs/operate/schema-changes.md.";
     SubscriptionAsynchronous: "A PostgreSQL subscription confirms rows before a replica has them, and Regent cannot alter it.",
         "Run `ALTER SUBSCRIPTION … SET (synchronous_commit = on)`.";
+    StartFailing: "The server has failed to start several times.", "Read the cause in `regentctl events`.";
+    ApplierFailing: "A replica's applier has stopped several times.", "Read the errors in `regentctl events`, and correct the statements.";
+    RecloneRepeated: "A member was recloned several times.", "Read the causes in `regentctl events`.";
+    NoCandidate: "No replica can take over.", "Repair the replicas that `regentctl list` names, or add one.";
+    CertificateExpiring: "A member's certificate or its CA expires soon.", "Run `regentctl certs rotate`.";
 }
 
 impl Reason {
@@ -233,17 +238,36 @@ impl Reason {
         format!("{message} [{}]", self.code())
     }
 
+    /// Makes the codes in a server's or a user's `text` mere words. A table may be called `[ServerCrashing]`.
+    #[must_use]
+    pub fn escape(text: &str) -> String {
+        let codes = bracketed_codes(text).filter(|code| Self::from_code(code).is_some());
+        codes.fold(text.to_owned(), |text, code| text.replace(&format!("[{code}]"), &format!("({code})")))
+    }
+
+    /// The reason with this stable name, if this release knows it.
+    #[must_use]
+    pub fn from_code(code: &str) -> Option<Self> {
+        Self::CATALOG.iter().map(|(reason, ..)| *reason).find(|reason| reason.code() == code)
+    }
+
+    /// What the reason means, and the operator's next step.
+    #[must_use]
+    pub fn explanation(self) -> (&'static str, &'static str) {
+        let (_, meaning, next_step) = Self::CATALOG[self as usize];
+        (meaning, next_step)
+    }
+
     /// Whether `message` has this reason; it may have several. A message from a release without codes is matched by its wording.
     #[must_use]
     pub fn is_in(self, message: &str) -> bool {
-        bracketed_codes(message).any(|code| code == self.code()) || compat::has_released_wording(self, message)
+        Reasons::parse(message).has(self)
     }
 
     /// The first reason whose code `message` carries.
     #[must_use]
     pub fn of(message: &str) -> Option<Self> {
-        bracketed_codes(message)
-            .find_map(|code| Self::CATALOG.iter().map(|(reason, ..)| *reason).find(|reason| reason.code() == code))
+        bracketed_codes(message).find_map(Self::from_code)
     }
 
     /// The reason of an API error that has no more specific one.
@@ -259,7 +283,7 @@ impl Reason {
     }
 }
 
-fn bracketed_codes(message: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn bracketed_codes(message: &str) -> impl Iterator<Item = &str> {
     message.split('[').skip(1).filter_map(|rest| Some(rest.split_once(']')?.0))
 }
 
@@ -274,6 +298,12 @@ mod tests {
             assert_eq!(Reason::of(&message), Some(*reason));
             assert!(Reason::CATALOG.iter().all(|(other, ..)| other.is_in(&message) == (other == reason)));
         }
+    }
+
+    #[test]
+    fn foreign_text_carries_no_reason() {
+        let text = Reason::escape("Table 'a.[[ServerCrashing]] [x] [DiskFull]' doesn't exist");
+        assert_eq!(text, "Table 'a.[(ServerCrashing)] [x] (DiskFull)' doesn't exist");
     }
 
     #[test]

@@ -122,7 +122,8 @@ impl Swap {
     }
 
     fn command(&self, state: &ClusterState, ticket: Ticket) -> Command {
-        let (member, epoch, back, why) = (self.member, state.epoch, self.undo, format!("restored: {}", self.description));
+        let (member, epoch, back, why) =
+            (self.member, state.epoch, self.undo, crate::compat::RESTORED.to_owned() + &self.description);
         // Rolling back an upgrade also changes the major version, so it needs `Upgrade` too.
         match self.upgrade_limit_s.or_else(|| state.is_of_other_version(ticket.life).then_some(UPGRADE_MIN_TIMEOUT_S)) {
             Some(limit_s) => Command::Upgrade { member, epoch, back, why, limit_s },

@@ -53,10 +53,7 @@ impl Serving {
         let (reason, message) = match check_cluster(view) {
             // Writes succeed even without a Raft leader, because a lease outlasts an election.
             Ok(()) => return Self { ok: true, ..Self::default() },
-            Err(_)
-                if let Some(reason) =
-                    [Reason::FencingFailed, Reason::TakeoverUnsafe].into_iter().find(|reason| reason.is_in(&view.status)) =>
-            {
+            Err(_) if let Some(reason) = view.problems().find(&[Reason::FencingFailed, Reason::TakeoverUnsafe]) => {
                 (reason, view.status.clone())
             }
             Err(_) if view.leader.is_none() && view.primary.is_some() => {
@@ -64,14 +61,14 @@ impl Serving {
             }
             Err(cause) => cause,
         };
-        let remedy = Reason::CATALOG.iter().find(|(known, ..)| *known == reason).map_or("", |(.., next_step)| next_step);
+        let (_, remedy) = reason.explanation();
         Self { ok: false, reason: reason.code().to_owned(), message, remedy: remedy.to_owned() }
     }
 
     /// The reason, if there is one and this release knows it.
     #[must_use]
     pub fn cause(&self) -> Option<Reason> {
-        Reason::CATALOG.iter().map(|(reason, ..)| *reason).find(|reason| reason.code() == self.reason)
+        Reason::from_code(&self.reason)
     }
 }
 
@@ -97,17 +94,27 @@ fn check_cluster(view: &ClusterView) -> CheckResult {
     let Some(primary) = view.members.iter().find(|member| Some(member.id) == selected) else {
         return Err((Reason::NoPrimary, view.status.clone()));
     };
-    check_primary(primary)?;
+    if !outlives_its_agent(primary, view) {
+        check_primary(primary)?;
+    }
     if primary.write_obstacle == Some(WriteBlocker::CommitsWait) || lacks_replicas(view) {
         return Err((Reason::CommitsWaiting, format!("commits on {} wait for replicas", primary.name)));
     }
     Ok(())
 }
 
+/// Whether only the primary's agent is silent. Its server takes writes until the lease ends, and the replicas still hear from it.
+fn outlives_its_agent(primary: &MemberView, view: &ClusterView) -> bool {
+    primary.problems().has(Reason::MemberUnreachable)
+        && primary.lease_ms > Some(0)
+        && primary.write_obstacle.is_none()
+        && view.members.iter().any(|replica| replica.epoch == view.epoch && crate::health::hears_primary(replica))
+}
+
 fn check_primary(primary: &MemberView) -> CheckResult {
     let fail = |reason, problem: &str| Err((reason, format!("the primary {} {problem}", primary.name)));
     let never_reported = primary.server == ServerStatus::Unknown && primary.age_ms.is_none();
-    if never_reported || Reason::MemberUnreachable.is_in(&primary.why_not) {
+    if never_reported || primary.problems().has(Reason::MemberUnreachable) {
         return fail(Reason::MemberUnreachable, "does not report its status");
     }
     match primary.write_obstacle {
@@ -122,13 +129,12 @@ fn check_primary(primary: &MemberView) -> CheckResult {
 }
 
 fn failing_probe(primary: &MemberView) -> Option<Reason> {
-    let problem = &primary.why_not;
-    // An older agent reports a failed test write only in its message, so match the text too.
+    let problems = primary.problems();
     let write_fails = primary.write_obstacle == Some(WriteBlocker::WriteProbe)
-        || problem.contains("write probe: ")
-        || Reason::ServerLocked.is_in(problem);
+        || crate::compat::reports_failed_write(&primary.why_not)
+        || problems.has(Reason::ServerLocked);
     let causes = [Reason::DiskFull, Reason::DiskFailed, Reason::ServerLocked, Reason::XidWraparound];
-    let cause = causes.into_iter().find(|reason| reason.is_in(problem)).unwrap_or(Reason::ProbeFailing);
+    let cause = problems.find(&causes).unwrap_or(Reason::ProbeFailing);
     (write_fails || primary.server == ServerStatus::Unhealthy).then_some(cause)
 }
 
@@ -145,6 +151,23 @@ fn lacks_replicas(view: &ClusterView) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn primary_without_its_agent_serves_while_it_has_a_lease_and_a_replica_hears_it() {
+        let serves = |lease_ms, silent_ms| {
+            let why_not = Reason::MemberUnreachable.tag("no report");
+            let primary = MemberView { id: MemberId(1), why_not, lease_ms: Some(lease_ms), ..MemberView::default() };
+            let receiver = crate::message::Receiver { connected: true, silent_ms, receives: false };
+            let replica = MemberView {
+                age_ms: Some(0),
+                probes: [crate::health::receiver_probe(Some(receiver))].into(),
+                ..MemberView::default()
+            };
+            let (members, phase) = (vec![primary, replica], Some(Phase::Serving));
+            Serving::of(&ClusterView { primary: Some(MemberId(1)), phase, members, ..ClusterView::default() }).ok
+        };
+        assert_eq!([serves(5000, 100), serves(0, 100), serves(5000, 4000)], [true, false, false]);
+    }
 
     #[test]
     fn unwritable_primary_is_not_said_to_serve() {

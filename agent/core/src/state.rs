@@ -397,7 +397,7 @@ impl ClusterState {
 
     /// How many of the latest promotions in a row replaced an unhealthy server.
     pub(crate) fn unhealthy_streak(&self) -> u32 {
-        self.history.iter().rev().take_while(|entry| Reason::ServerUnhealthy.is_in(&entry.why)).map(|_| 1).sum()
+        self.history.iter().rev().take_while(|entry| entry.causes().has(Reason::ServerUnhealthy)).map(|_| 1).sum()
     }
 
     /// The health timeout for a server that makes no progress at all. Unlike [`Self::health_timeout`], it does not grow after

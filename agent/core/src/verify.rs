@@ -237,7 +237,12 @@ impl VerifyView {
     #[must_use]
     pub fn warning(&self) -> String {
         let describe = |found: &Difference| {
-            crate::Reason::DataMismatch.tag(format!("{} differs from the primary's: {}", found.table, found.then))
+            crate::Reason::DataMismatch.tag(format!(
+                "{} {}: {}",
+                crate::Reason::escape(&found.table),
+                crate::compat::DATA_MISMATCH,
+                found.then
+            ))
         };
         self.differences.first().map(describe).unwrap_or_default()
     }

@@ -115,6 +115,13 @@ pub(crate) enum Command {
         #[arg(long)]
         allow_data_loss: bool,
     },
+    /// After the loss of the primary, let a MySQL or MariaDB replica pass over the transaction that has stopped its applier.
+    ///
+    /// The replica then applies the later transactions, which `failover --allow-data-loss` alone would give up.
+    #[command(after_help = "Examples:
+  regentctl skip-transaction m2 0-1-4711
+  regentctl failover --to m2 --allow-data-loss")]
+    SkipTransaction(crate::change::SkipArgs),
     /// Stop writes on the source and promote this standby cluster.
     ///
     /// Regent fences the source, receives its remaining transactions and promotes a member. If a step times out, the source

@@ -72,7 +72,7 @@ async fn request_backup<'v>(
     let mut target = first;
     loop {
         match client.for_members(&[&target.api_address]).send_change(Method::POST, "/backups", &json!({})).await {
-            Err(refusal) if Reason::WrongMember.is_in(&refusal.to_string()) => target = witnesses.next().ok_or(refusal)?,
+            Err(refusal) if refusal.has(Reason::WrongMember) => target = witnesses.next().ok_or(refusal)?,
             reply => return Ok((target, reply?)),
         }
     }

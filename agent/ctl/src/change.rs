@@ -81,6 +81,33 @@ pub(crate) async fn failover(client: &Client, args: &PromoteArgs, allow_loss: bo
     promote(client, ("failover", "/failover"), args, &body, output).await
 }
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct SkipArgs {
+    /// The replica (name or ID).
+    member: String,
+    /// The GTID that `regentctl list` names.
+    transaction: String,
+    /// Skip the confirmation prompt.
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub(crate) async fn skip_transaction(client: &Client, args: &SkipArgs, output: Output) -> Result<(), Failure> {
+    let view = client.cluster().await?;
+    let (member, gtid) = (find(&view, &args.member)?, &args.transaction);
+    let name = &member.name;
+    confirm(args.yes, &format!("Skip {gtid} on {name}? Its changes will be lost."))?;
+    let agent = client.for_members(&[&member.api_address]).with_min_timeout(PROMOTE_TIMEOUT);
+    let reply = agent.send_change(Method::POST, "/skip-transaction", &json!({ "transaction": gtid })).await?;
+    crate::print(output, &reply, || {
+        format!(
+            "{name} has skipped {gtid}, and applies the later transactions. Its relay logs are saved in {}.\nNext: check with \
+             'regentctl list' that it has not stopped again, and run 'regentctl failover --to {name} --allow-data-loss'.",
+            reply["relay_logs"].as_str().unwrap_or_default()
+        )
+    })
+}
+
 /// Promotes this cluster to replace its source server.
 pub(crate) async fn cutover(
     client: &Client,
@@ -166,7 +193,8 @@ async fn wait_until_ready(client: &Client, args: &PromoteArgs) -> Result<(), Fai
     loop {
         match client.send_change(Method::POST, CUTOVER.1, &body).await {
             Ok(_) => return Ok(()),
-            Err(Failure::Refused(blocker)) if !Reason::NotAStandby.is_in(&blocker) => {
+            Err(error) if error.has(Reason::NotAStandby) => return Err(error),
+            Err(Failure::Refused(blocker)) => {
                 if blocker != last_blocker {
                     terminal::note(&format!("waiting: {blocker}"));
                     last_blocker = blocker;
@@ -267,11 +295,12 @@ async fn send_when_ready(
     loop {
         let attempt = Instant::now();
         let blocker = match slow_client.send_change(Method::POST, path, body).await {
-            Err(Failure::NotReady(blocker)) => blocker,
+            Err(blocker @ Failure::NotReady(_)) => blocker,
             reply => return reply,
         };
         // The preparation has its own deadlines.
-        let is_blocked = !Reason::Preparing.is_in(&blocker);
+        let is_blocked = !blocker.has(Reason::Preparing);
+        let blocker = blocker.to_string();
         blocked += if is_blocked { attempt.elapsed() + POLL_INTERVAL } else { Duration::ZERO };
         if is_blocked && blocked >= timeout {
             return Err(Failure::Refused(format!(

@@ -43,6 +43,11 @@ impl Failure {
         if Reason::of(message).is_some() { message.clone() } else { reason.tag(message) }
     }
 
+    /// Whether the agent has refused the request for this reason.
+    pub(crate) fn has(&self, reason: Reason) -> bool {
+        regent_core::Reasons::parse(&self.to_string()).has(reason)
+    }
+
     /// `--help` lists these codes.
     pub(crate) fn exit_code(&self) -> u8 {
         match self {

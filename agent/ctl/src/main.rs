@@ -148,6 +148,7 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Watch { interval } => watch::watch(&client, interval, output).await,
         Command::Switchover(change) => change::switchover(&client, &change, output).await,
         Command::Failover { change, allow_data_loss } => change::failover(&client, &change, allow_data_loss, output).await,
+        Command::SkipTransaction(args) => change::skip_transaction(&client, &args, output).await,
         Command::TakeOver { change, lost, when_possible } => {
             change::cutover(&client, &change, (lost, when_possible), output).await
         }

@@ -27,8 +27,7 @@ const PASSWORDS_MAX: usize = 4;
 /// Inserts a new password above the existing ones.
 pub(crate) async fn rotate(client: &Client, args: &RotatePasswords, output: Output) -> Result<(), Failure> {
     let view = client.cluster_after_election().await?;
-    let pending =
-        view.members.iter().flat_map(|member| &member.warnings).find(|message| Reason::PasswordRotationPending.is_in(message));
+    let pending = view.members.iter().find_map(|member| member.warning_of(&[Reason::PasswordRotationPending]));
     if let Some(pending) = pending {
         return Err(Failure::Refused(format!("the last rotation has not finished: {pending}")));
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use regent_client::Method;
 use regent_core::backup::{BackupStatus, RestoreAction, RestoreStatus, backup_member};
+use regent_core::health::Health;
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Reason, requests};
 use serde_json::{Value, json};
@@ -84,7 +85,7 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
 /// Chooses the member that runs the restore. A replica is preferred, to keep the load off the primary. But a restore on a replica
 /// needs a switchover, which an unreachable synchronous replica could block. In that case the primary is chosen.
 fn choose_member(view: &ClusterView) -> Option<regent_core::MemberId> {
-    let blocks = |member: &MemberView| member.in_sync_set && Reason::MemberUnreachable.is_in(&member.why_not);
+    let blocks = |member: &MemberView| member.in_sync_set && Health::of(member, view).reachable.known() == Some(false);
     if view.members.iter().any(blocks) { view.primary } else { backup_member(view) }
 }
 

@@ -194,7 +194,7 @@ fn primary(view: &ClusterView) -> Option<&MemberView> {
 
 /// Whether the member's agent or supervisor is down. `Unknown` without `why_not` only means that a new leader has no report yet.
 fn is_unreachable(member: &MemberView) -> bool {
-    Reason::MemberUnreachable.is_in(&member.why_not) || (member.server == ServerStatus::Unknown && !member.why_not.is_empty())
+    member.problems().has(Reason::MemberUnreachable) || (member.server == ServerStatus::Unknown && !member.why_not.is_empty())
 }
 
 /// The members whose servers can be stopped and started now.

@@ -18,10 +18,15 @@ pub(crate) async fn run(client: &Client, output: Output) -> Result<(), Failure> 
 }
 
 fn row(member: &Value) -> [String; 5] {
-    let missed = member["missed_bytes"].as_u64().filter(|bytes| *bytes > 0);
-    let missed = missed.map(|bytes| format!("{} of locked, changed or slow tables", tables::bytes(bytes)));
+    let amount =
+        |field: &str, what: &str| Some(format!("{} {what}", tables::bytes(member[field].as_u64().filter(|bytes| *bytes > 0)?)));
+    let amounts = [
+        amount("missed_bytes", "of locked, changed or slow tables"),
+        amount("omitted_bytes", "in all that it cannot reach"),
+        amount("outdated_bytes", "that the primary has loaded since, before the next pass"),
+    ];
     let indexes = member["skipped_indexes"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let skipped: Vec<_> = indexes.chain(missed.as_deref()).collect();
+    let skipped: Vec<_> = indexes.chain(amounts.iter().flatten().map(String::as_str)).collect();
     let age = member["completed_at_ms"].as_u64().map(|ms| (UNIX_EPOCH + Duration::from_millis(ms)).elapsed().unwrap_or_default());
     let state = match (member["inactive"].as_str(), member["percent"].as_u64()) {
         (Some(reason), _) => reason.to_owned(),

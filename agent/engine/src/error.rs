@@ -172,7 +172,7 @@ impl fmt::Display for EngineError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.doing, self.fault.as_str().replace('_', " "))?;
         if !self.detail.is_empty() {
-            write!(f, ": {}", self.detail)?;
+            write!(f, ": {}", Reason::escape(&self.detail))?;
         }
         self.fault.remedy().map_or(Ok(()), |remedy| write!(f, "; {remedy}"))?;
         self.fault.reason().map_or(Ok(()), |reason| f.write_str(&reason.tag("")))

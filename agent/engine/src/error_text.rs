@@ -9,6 +9,7 @@ const UNQUOTED_VALUE_PREFIX: &str = "partition for value";
 /// Cuts the message off before its first row value. The end of a value cannot be found reliably, because servers truncate values
 /// and do not escape the quotes in them.
 pub(crate) fn without_values(message: &str) -> String {
+    let message = &regent_core::Reason::escape(message);
     let quoted = message.match_indices(['\'', '"']).map(|(at, _)| at).find(|at| quote_starts_value(&message[..*at]));
     let bare = message.find(UNQUOTED_VALUE_PREFIX).map(|at| at + UNQUOTED_VALUE_PREFIX.len());
     match quoted.into_iter().chain(bare).min() {

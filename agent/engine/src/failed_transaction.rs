@@ -37,6 +37,12 @@ impl FailedTransaction {
         is_permanent(number) && !REPLICA_ERRORS.contains(&number)
     }
 
+    /// Fails unless the applier has `failed` at `gtid`.
+    pub(crate) fn require(failed: Option<Self>, gtid: &str) -> Result<(), crate::EngineError> {
+        let other = || crate::EngineError::new("skip a transaction", crate::Fault::Refused, "the applier has not stopped there");
+        failed.filter(|failed| failed.id == gtid).map(drop).ok_or_else(other)
+    }
+
     pub(crate) fn new(id: &str, error: &str) -> Self {
         Self { id: id.to_owned(), error: without_values(error) }
     }

@@ -469,6 +469,11 @@ impl Backup for Mysql {
         None
     }
 
+    async fn log_readers(&self, own: &Position, deadline: Duration) -> Result<Vec<(String, Option<Position>)>, EngineError> {
+        let call = Call::new("list the readers of the binlog", deadline);
+        crate::mysql_family::binlog_purge::readers(&mut self.admin_port.connect(&call).await?, &call, self.kind(), own).await
+    }
+
     async fn retain_unarchived_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("retain the binary logs for archiving", deadline);
         // Use a separate connection, so that health probes never wait for binlog retention.
@@ -563,6 +568,12 @@ impl BinlogReplication for Mysql {
     async fn failed_applier(&self, deadline: Duration) -> Result<Option<FrozenState>, EngineError> {
         let call = Call::new("read the applied position", deadline);
         Ok(state::State::read(&mut *self.control(&call).await?, &call).await?.failed_applier())
+    }
+
+    async fn skip_failed_transaction(&self, gtid: &str, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("skip a transaction", deadline);
+        FailedTransaction::require(self.failed_transaction(deadline).await?, gtid)?;
+        self.commit_empty_and_resume(gtid, &call).await
     }
 
     async fn discard_relay_logs(&self, deadline: Duration) -> Result<(), EngineError> {

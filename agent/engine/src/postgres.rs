@@ -440,6 +440,10 @@ impl Backup for Postgres {
         Some(self)
     }
 
+    async fn log_readers(&self, _own: &Position, deadline: Duration) -> Result<Vec<(String, Option<Position>)>, EngineError> {
+        self.readers_without_slots(Call::new("list the readers of the WAL", deadline)).await
+    }
+
     async fn retain_unarchived_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
         self.retain_wal(archived, Call::new("retain the WAL for archiving", deadline)).await
     }
@@ -545,6 +549,10 @@ impl WalRetention for Postgres {
 
     async fn wal_start(&self, deadline: Duration) -> Result<Option<regent_core::position::Lsn>, EngineError> {
         wal::oldest_segment_start(&mut self.status.lock(Call::new("find the start of the WAL", deadline)).await?).await
+    }
+
+    async fn checkpoint_beyond(&self, wal_bytes: u64, deadline: Duration) -> Result<(), EngineError> {
+        self.release_wal(wal_bytes, Call::new("write a checkpoint to free WAL", deadline)).await
     }
 
     fn set_cdc_enabled(&self, enabled: bool) {

@@ -11,6 +11,7 @@ pub(crate) mod account;
 mod mariadb;
 mod mysql;
 mod mysql_family;
+mod rebuilds;
 
 use std::time::Duration;
 
@@ -65,6 +66,12 @@ pub trait Contents: Send + Sync {
     /// [`crate::Fault::Timeout`]: commits are still waiting.
     #[released_as(settle)]
     async fn wait_commits_visible(&self, deadline: Duration) -> Result<(), EngineError>;
+
+    /// The tables that `ALTER TABLE` has rebuilt since the previous call. MySQL and MariaDB replicate DDL as text, so each member
+    /// computes its own values for a new column.
+    async fn rebuilt_tables(&self, _deadline: Duration) -> Result<Vec<Table>, EngineError> {
+        Ok(Vec::new())
+    }
 
     /// See [`ChunkRead::digest_version`].
     fn digest_version(&self) -> u8 {

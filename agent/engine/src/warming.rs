@@ -41,6 +41,11 @@ pub trait HotSet: Send + Sync {
     /// `None` if the table has changed since it was listed.
     async fn part(&self, host: &dyn Host, number: usize) -> Option<Part>;
 
+    /// How much users' data the primary had cached, whether or not the parts cover it. 0 if they always do.
+    fn bytes(&self) -> u64 {
+        0
+    }
+
     /// The cached indexes that cannot be warmed.
     fn skipped(&self) -> &[String];
 }

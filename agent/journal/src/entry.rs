@@ -55,7 +55,7 @@ pub enum Event {
     Disposal(Disposal),
     /// Events were counted and not recorded, because of the rate limit, a full queue or a failing disk.
     Dropped { count: u64 },
-    /// A kind from a newer release.
+    /// A kind from a newer release, or an incident that has only a summary, such as a crash.
     #[serde(other)]
     Other,
 }
@@ -205,9 +205,8 @@ impl Restore {
 }
 
 impl Promotion {
-    /// The failover history has no promotion reason for a restore, so detect a restore by the prefix of `why`.
     pub(crate) fn is_restore(&self) -> bool {
-        self.why.starts_with("restored: ")
+        regent_core::compat::is_restore(&self.why)
     }
 
     fn summary(&self) -> String {

@@ -47,12 +47,17 @@ impl Store {
 
     /// Adds an entry in memory.
     pub fn append(&mut self, now_ms: u64, at_ms: u64, event: Event) {
+        self.append_with_summary(now_ms, at_ms, event.summary(), event);
+    }
+
+    /// Like [`Self::append`]. [`Event::Other`] has no sentence of its own.
+    pub fn append_with_summary(&mut self, now_ms: u64, at_ms: u64, summary: String, event: Event) {
         self.last_seq = (self.last_seq + 1).max(now_ms.saturating_mul(1000));
         if self.backlog.len() == BACKLOG_MAX {
             self.backlog.pop_front();
             self.dropped += 1;
         }
-        self.backlog.push_back(Entry { member: self.member.clone(), seq: self.last_seq, at_ms, summary: event.summary(), event });
+        self.backlog.push_back(Entry { member: self.member.clone(), seq: self.last_seq, at_ms, summary, event });
     }
 
     /// Durably adds entries of another journal, unchanged. Skips those that are not newer than the last one.

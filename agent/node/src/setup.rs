@@ -27,10 +27,14 @@ pub fn check_engine(config: &Config) -> anyhow::Result<()> {
     make_engine(config, config.configured_id().unwrap_or(MemberId(1))).map(drop)
 }
 
-/// Checks the fence agents, named tokens and notifications. The agent starts without them, so only `regent check` does this.
+/// Checks the fence agents, tokens and notifications. The agent starts without them, so only `regent check` does this.
 pub fn check_optional_files(config: &Config) -> anyhow::Result<()> {
     if let Some(path) = config.fencing_file.as_ref().filter(|_| !config.witness) {
         crate::fencing::FencingFile::load(path)?.check_on(&crate::external::split_address(&config.own_info().peer_address)?.0)?;
+    }
+    if let Some(file) = &config.token_file {
+        let tokens = fs::read_to_string(file).with_context(|| format!("token_file: cannot read {}", file.display()))?;
+        anyhow::ensure!(!tokens.trim().is_empty(), "token_file: {} is empty", file.display());
     }
     if let Some(file) = &config.named_tokens_file {
         let text = fs::read_to_string(file).map_err(|error| error.to_string());

@@ -1,7 +1,8 @@
 //! The agent's part in backups, restores, major upgrades and CDC.
 
-mod binlog_purge;
 pub(crate) mod cdc;
+mod log_purge;
+pub(crate) mod log_readers;
 pub(crate) mod log_retention;
 pub(crate) mod restore;
 pub(crate) mod snapshot_barrier;

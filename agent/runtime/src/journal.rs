@@ -35,7 +35,7 @@ pub(crate) struct Journal {
     store: Mutex<Store>,
     /// Allows one read at a time, so that blocked threads do not pile up on a hung disk.
     read_permit: Arc<Semaphore>,
-    queue: SyncSender<(u64, Event)>,
+    queue: SyncSender<(u64, String, Event)>,
     dropped_events: AtomicU64,
     uptime: Mutex<Uptime>,
     /// Limits how many refused requests are recorded, as `[anonymous, authenticated]`. The limits are separate, so that a flood
@@ -100,8 +100,16 @@ impl Journal {
         }
     }
 
+    pub(crate) fn record_note(&self, summary: String) {
+        self.enqueue(clock::wall_ms(), summary, Event::Other);
+    }
+
     fn record(&self, at_ms: u64, event: Event) {
-        if self.queue.try_send((at_ms, event)).is_err() {
+        self.enqueue(at_ms, event.summary(), event);
+    }
+
+    fn enqueue(&self, at_ms: u64, summary: String, event: Event) {
+        if self.queue.try_send((at_ms, summary, event)).is_err() {
             self.dropped_events.fetch_add(1, Ordering::Relaxed);
         }
     }

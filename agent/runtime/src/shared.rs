@@ -68,7 +68,9 @@ pub(crate) struct Shared {
     pub(crate) draining: watch::Sender<bool>,
     /// The cause of the server's last unexpected exit.
     pub(crate) crash_reason: watch::Sender<String>,
-    pub(crate) crashes: crate::server::crashes::Crashes,
+    pub(crate) incidents: crate::server::incidents::Incidents,
+    /// The transaction that an operator wants skipped, until a freeze has dealt with it.
+    pub(crate) skip_request: watch::Sender<Option<crate::server::skip::SkipRequest>>,
     /// See [`regent_engine::traits::Health::schema_hazards`].
     pub(crate) schema_hazards: watch::Sender<Vec<String>>,
     /// Set if the server is older than its data, and no reclone will fix that.
@@ -199,6 +201,7 @@ impl Shared {
         if let Some(source) = self.external.as_ref().filter(|source| source.is_site() && state.is_standby()) {
             source.save_lineage(Some(Lineage::discarded().in_cluster(&state))).await;
         }
+        self.incidents.forget();
         self.send(Event::Reclone).await;
     }
 
@@ -219,12 +222,16 @@ impl Shared {
         self.has_old_data.swap(false, Ordering::Relaxed)
     }
 
+    /// This member's and the cluster's status, at most a moment old.
+    pub(crate) fn status(&self) -> Arc<(MemberView, ClusterView)> {
+        Arc::clone(&self.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner))
+    }
+
     pub(crate) fn health_of(&self, member: &MemberView) -> regent_core::health::Health {
-        regent_core::health::Health::of(member, &self.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner).1)
+        regent_core::health::Health::of(member, &self.status().1)
     }
 
     pub(crate) fn record_reclone(&self) {
-        self.crashes.forget();
         self.has_old_data.store(true, Ordering::Relaxed);
         self.record_rejoin("reclone");
     }

@@ -62,6 +62,13 @@ pub(crate) struct Status {
     skipped_indexes: Vec<String>,
     /// How much of the hot set the running or last pass could not read.
     missed_bytes: u64,
+    /// How much of the hot set the last pass had no way to read, such as shared tablespaces and values stored off the page.
+    omitted_bytes: u64,
+    /// How much the primary has loaded since the last pass's list, if that has changed its cache.
+    outdated_bytes: u64,
+    /// How much had entered the primary's cache at that list.
+    #[serde(skip)]
+    listed_at_bytes: Option<u64>,
     error: Option<String>,
 }
 
@@ -164,11 +171,17 @@ pub(crate) async fn demand(shared: &Shared) -> Option<Progress> {
     Some(Progress { waited: first.elapsed(), percent: state.status.percent.unwrap_or(0), read_bytes: state.status.read_bytes })
 }
 
-pub(crate) fn own_status(shared: &Shared) -> Status {
-    match source_member(shared) {
-        Ok(_) => shared.warming.state.borrow().status.clone(),
-        Err(reason) => Status { inactive: Some(reason.to_owned()), ..Status::default() },
+pub(crate) async fn own_status(shared: &Arc<Shared>) -> Status {
+    let primary = match source_member(shared) {
+        Ok(primary) => primary,
+        Err(reason) => return Status { inactive: Some(reason.to_owned()), ..Status::default() },
+    };
+    let mut status = shared.warming.state.borrow().status.clone();
+    if let Some(loaded_bytes) = status.listed_at_bytes {
+        let query = Request::HotSet(source::Query::Turnover { loaded_bytes });
+        status.outdated_bytes = peer::call(shared, primary, query, POLL_WAIT).await.unwrap_or(0);
     }
+    status
 }
 
 /// The reply to `GET /warming`.

@@ -83,8 +83,7 @@ pub(crate) async fn wait_for_fencing(config: &Config, ready: ClusterView) -> Clu
 }
 
 fn fencing_problem(view: &ClusterView) -> Option<String> {
-    let mut warnings = view.members.iter().flat_map(|member| &member.warnings);
-    let problem = warnings.find(|text| Reason::FencingNotReady.is_in(text) || Reason::FenceDeviceFailed.is_in(text));
+    let problem = view.members.iter().find_map(|member| member.warning_of(&[Reason::FencingNotReady, Reason::FenceDeviceFailed]));
     let lacks_vote = || {
         view.members.iter().find(|member| !member.standing.is_empty()).map(|member| format!("{} has no vote yet", member.name))
     };

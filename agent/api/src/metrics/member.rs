@@ -35,6 +35,7 @@ pub struct MemberMetrics {
     candidate: IntGauge,
     health: IntGaugeVec,
     crashes: IntCounter,
+    applier_errors: IntCounter,
     sync_members: IntGauge,
     sync_attached: GaugeVec,
     sync_required: IntGauge,
@@ -89,6 +90,7 @@ impl MemberMetrics {
                 &["what"],
             )?,
             crashes: counter(registry, "regent_server_crashes_total", "Times that the running database server crashed.")?,
+            applier_errors: counter(registry, "regent_applier_errors_total", "Times that this replica's applier stopped.")?,
             sync_members: int_gauge(registry, "regent_sync_members", "Replicas in the sync set.")?,
             sync_attached: optional(
                 "regent_sync_attached",
@@ -176,6 +178,10 @@ impl MemberMetrics {
         }
         self.observe_sync(cluster);
         self.observe_serving(member, cluster);
+    }
+
+    pub fn count_applier_error(&self) {
+        self.applier_errors.inc();
     }
 
     pub fn count_crash(&self) {

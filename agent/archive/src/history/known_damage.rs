@@ -59,10 +59,12 @@ impl BackupHistory {
     /// Fails if the repository denied access to an object and also denies access to the history record. The credentials are then
     /// at fault. This is not reported as damage, because a new backup would not help.
     pub(crate) async fn check_access(&self) -> Result<(), Error> {
-        let is_denied = |why: &str| Reason::RepositoryRefused.is_in(why);
-        if self.known_damage().iter().any(|damage| damage.object != name::HISTORY && is_denied(&damage.reason))
+        if self
+            .known_damage()
+            .iter()
+            .any(|damage| damage.object != name::HISTORY && damage.causes().has(Reason::RepositoryRefused))
             && let Err(Error::Damaged { why, .. }) = self.repo.get(name::HISTORY).await
-            && is_denied(&why)
+            && regent_core::Reasons::parse(&why).has(Reason::RepositoryRefused)
         {
             return Err(Error::Refused { store: self.repo.url().to_owned(), why });
         }

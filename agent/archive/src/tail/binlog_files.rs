@@ -257,5 +257,7 @@ fn read_at(file: &File, offset: u64, max_len: usize, buffer: &mut Vec<u8>) -> st
 fn binlog_names(data: &Path) -> Result<Vec<String>, TailError> {
     let path = data.join(INDEX_FILE);
     let text = fs::read_to_string(&path).map_err(io_error("read", &path))?;
-    Ok(text.lines().filter_map(|line| line.rsplit('/').next()).filter(|name| !name.is_empty()).map(str::to_owned).collect())
+    let names = text.lines().filter_map(|line| line.rsplit('/').next()).filter(|name| !name.is_empty());
+    // On a full volume, old binlogs are deleted before the server can update its index.
+    Ok(names.skip_while(|name| !data.join(name).exists()).map(str::to_owned).collect())
 }

@@ -14,11 +14,11 @@ use crate::time::Clocks;
 impl Replacement {
     /// Records a member's answer to the freeze. If its position went back since its previous answer, the member becomes
     /// ineligible. The previous position is then kept, because its writes may have been acknowledged. Neither happens if the
-    /// member reports that it may have lost writes in a reboot, or in a forced failover, where it gives up what it cannot apply.
+    /// member reports that it may have lost writes in a reboot, or if a forced failover makes it give up what it cannot apply.
     fn record_answer(&mut self, now: Clocks, from: MemberId, mut answer: FrozenAnswer) {
         if let Some(before) = self.answers.get(&from).map(|timed| &timed.answer.position)
             && answer.memory.is_intact()
-            && !self.forced
+            && !(self.forced && matches!(answer.unfit, Some(Ineligible::For(_))))
             && !answer.position.contains(before)
         {
             answer.unfit = Some(Ineligible::For(format!("its position went back from {before} to {}", answer.position)));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::choice::enough_answers;
 use super::{Coordinator, Output};
-use crate::health::Problems;
+use crate::health::FORBID_SWITCHOVER;
 use crate::ids::MemberId;
 use crate::message::{Order, Report, Role, ServerStatus};
 use crate::retry::{self, Policy};
@@ -197,7 +197,7 @@ impl Coordinator {
             let counts = any_replica || self.state.sync.members.contains(&id);
             let report = self.fresh_report(now, id)?;
             let streams = report.receiver.is_some_and(|receiver| receiver.connected);
-            let streams = streams && !Problems::parse(&report.trouble).forbid_switchover();
+            let streams = streams && !report.problems().has_any(&FORBID_SWITCHOVER);
             let stays = !self.state.retiring.contains(&id) && !report.leaving;
             let is_ready = !info.witness && stays && !info.tags.nofailover && counts && report.role == Role::Replica && streams;
             (is_ready && report.epoch == primary.epoch && self.address_problem(id).is_none()).then_some(id)
@@ -219,7 +219,9 @@ impl Coordinator {
             }
             None => {
                 let good = |id: MemberId| id != primary.member && eligible(id).is_some() && !lags(id) && !has_bad_rows(id);
-                let refusal = || "no healthy replica of the sync set is caught up and eligible for promotion".to_owned();
+                let refusal = || {
+                    crate::Reason::NoCandidate.tag("no healthy replica of the sync set is caught up and eligible for promotion")
+                };
                 (!self.state.databases().any(|(id, _)| good(id))).then(refusal)
             }
             Some(_) => None,

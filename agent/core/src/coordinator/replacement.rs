@@ -114,22 +114,20 @@ impl Coordinator {
         // If an earlier attempt to replace this primary saw it step down, that step-down is still valid.
         let ended = self.replacement.as_ref().is_some_and(|before| before.epoch == primary.epoch && before.stepped_down);
         let planned = reason == PromotionReason::Switchover;
+        let was_stalled = crate::Reasons::parse(message).has(Reason::ServerStalled);
         self.ballot = self.ballot.next();
         let detect = match reason {
             PromotionReason::Silent | PromotionReason::NotServing => {
                 self.lease_renewed_at.map_or(Duration::ZERO, |(_, at)| now.at_least_since(at))
             }
             // The time that the primary's own agent waited before it killed the server.
-            PromotionReason::Unhealthy if Reason::ServerStalled.is_in(message) => self.state.stall_timeout(),
+            PromotionReason::Unhealthy if was_stalled => self.state.stall_timeout(),
             PromotionReason::Unhealthy => self.state.health_timeout(self.primary_age(now)),
             _ => Duration::ZERO,
         };
         let failures = match reason {
             PromotionReason::Switchover | PromotionReason::Forced => 0,
-            _ => self.state.early_failures(
-                self.primary_age(now),
-                reason == PromotionReason::Unhealthy && !Reason::ServerStalled.is_in(message),
-            ),
+            _ => self.state.early_failures(self.primary_age(now), reason == PromotionReason::Unhealthy && !was_stalled),
         };
         let forced = request.as_ref().is_some_and(|request| request.allow_data_loss);
         let reported = self.reports.get(&primary.member).is_some_and(|last| last.report.vacated >= primary.epoch);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Coordinator;
-use crate::health::Problems;
+use crate::Reason;
 use crate::ids::{MemberId, Nonce};
 use crate::message::{Report, Role};
 use crate::position::Position;
@@ -41,14 +41,13 @@ impl Coordinator {
 
     /// Whether the member's server has crashed repeatedly. That becomes a warning once it has stayed up for a while.
     pub(super) fn keeps_crashing(&self, member: MemberId) -> bool {
-        let Some(LastReport { report, .. }) = self.reports.get(&member) else { return false };
-        report.warnings.iter().chain([&report.trouble]).any(|message| Problems::parse(message).crashing)
+        self.reports.get(&member).is_some_and(|last| last.report.problems_and_warnings().has(Reason::ServerCrashing))
     }
 
     /// The member's last reported problem, but only if it says that the member's server address is unreachable.
     pub(super) fn address_problem(&self, member: MemberId) -> Option<&str> {
-        Some(self.reports.get(&member)?.report.trouble.as_str())
-            .filter(|problem| crate::Reason::AddressUnreachable.is_in(problem))
+        let report = &self.reports.get(&member)?.report;
+        report.problems().has(Reason::AddressUnreachable).then_some(&report.trouble)
     }
 
     /// The primary's last reported position, even if it has failed since.

@@ -1,15 +1,15 @@
 //! Detects the conditions that require a new primary.
 
 use super::Coordinator;
-use crate::Reason;
 use crate::member::DEMOTED;
 use crate::message::{Notice, NoticeKind, Report, Role, ServerStatus};
 use crate::state::{Phase, PromotionReason};
 use crate::time::Clocks;
+use crate::{Reason, Reasons};
 
 /// Classifies the message with which a member reports its server's exit.
 fn classify_exit(reason: &str) -> PromotionReason {
-    if Reason::ServerUnhealthy.is_in(reason) { PromotionReason::Unhealthy } else { PromotionReason::Crash }
+    if Reasons::parse(reason).has(Reason::ServerUnhealthy) { PromotionReason::Unhealthy } else { PromotionReason::Crash }
 }
 
 impl Coordinator {

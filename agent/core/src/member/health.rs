@@ -42,6 +42,7 @@ struct FailingProbe {
     first_failure: (Clocks, Duration),
     last_duration: Duration,
     error: String,
+    reasons: crate::Reasons,
 }
 
 impl FailingProbe {
@@ -92,7 +93,10 @@ impl Health {
             None => drop(self.failing.remove(&kind)),
             Some(error) => {
                 let first = self.failing.get(&kind).map_or((now, took), |failing| failing.first_failure);
-                self.failing.insert(kind, FailingProbe { first_failure: first, last_duration: took, error });
+                self.failing.insert(
+                    kind,
+                    FailingProbe { first_failure: first, last_duration: took, reasons: crate::Reasons::parse(&error), error },
+                );
             }
         }
     }
@@ -137,7 +141,7 @@ impl Health {
     }
 
     pub(super) fn writes_fail_with(&self, reason: Reason) -> bool {
-        self.failing.get(&ProbeKind::Write).is_some_and(|failing| reason.is_in(&failing.error))
+        self.failing.get(&ProbeKind::Write).is_some_and(|failing| failing.reasons.has(reason))
     }
 
     /// Whether some probe failed the last time.

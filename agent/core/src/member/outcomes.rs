@@ -53,7 +53,7 @@ impl Member {
                 self.start_limiter.record_failure(now);
                 let error = if let OpOutcome::Failed { reason, .. } = outcome { Some(reason) } else { None };
                 let cause = self.startup_exit_reason.take().or(error).unwrap_or_default();
-                self.kill(&format!("it did not start: {cause}"));
+                self.kill(&format!("{}{cause}", crate::compat::DID_NOT_START));
             }
             (Op::EndRecovery, OpOutcome::Done) => {}
             (Op::EndRecovery, _) => self.start_limiter.record_failure(now),

@@ -167,7 +167,10 @@ impl Member {
         if let Some((epoch, _)) = self.record.appointed
             && epoch > self.record.vacated
         {
-            let reason = &if self.record.is_demoting() && !self.is_ending_writes() && !Reason::ClusterStopped.is_in(reason) {
+            let reason = &if self.record.is_demoting()
+                && !self.is_ending_writes()
+                && !crate::Reasons::parse(reason).has(Reason::ClusterStopped)
+            {
                 format!("{}: {reason}", super::DEMOTING)
             } else {
                 reason.clone()

@@ -143,6 +143,8 @@ impl Member {
     pub(super) fn record_caught_up(&mut self, now: Clocks, facts: &super::ServerFacts) {
         let age_max = self.state.settings.quorum_timeout();
         let primary = self.primary_position.as_ref().filter(|(at, _)| now.at_most_since(*at) < age_max);
+        let is_behind = primary.is_some_and(|(_, primary)| !facts.position.contains(primary));
+        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now));
         if !facts.streams() {
             self.caught_up_at = None;
         } else if facts.lag_ms == 0 && primary.is_some_and(|(_, primary)| facts.position.contains(primary)) {
@@ -239,10 +241,10 @@ impl Member {
         self.is_serving().then(|| self.sync.count_streaming(&self.state.sync.members)).flatten()
     }
 
-    /// Whether the server last reported itself writable, regardless of its goal.
+    /// Whether the server last reported itself writable, regardless of its goal. A suspended server takes no write.
     #[must_use]
     pub fn reports_writable(&self) -> bool {
-        matches!(self.server, Server::Up(_)) && self.facts().is_some_and(|facts| facts.writable)
+        matches!(self.server, Server::Up(_)) && !self.is_suspended() && self.facts().is_some_and(|facts| facts.writable)
     }
 
     /// The epoch in which the member is being promoted, until Raft has committed `Serving`.

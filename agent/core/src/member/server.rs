@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::{Goal, Member, Op, ServerFacts};
 use crate::Reason;
-use crate::health::Problems;
 use crate::ids::{Ballot, EngineKind, Epoch, MemberId};
 use crate::message::{Ineligible, ServerStatus};
 use crate::position::Position;
@@ -127,13 +126,15 @@ impl Member {
         let error = self.facts().map(|facts| facts.error.clone()).filter(|error| !error.is_empty());
         if !matches!(self.server, Server::Up(ServerMode::Following { .. })) {
             // A stopped receiver's last error no longer matters, but the applier's prevents a promotion.
-            return error.into_iter().filter(|error| Problems::parse(error).applier_stopped).collect();
+            return error.into_iter().filter(|error| crate::Reasons::parse(error).has(Reason::ApplierStopped)).collect();
         }
         let patience = self.state.settings.patience();
         let is_disconnected = match self.facts().and_then(|facts| facts.receiver).filter(|receiver| receiver.connected) {
-            // MySQL and MariaDB send a heartbeat every second, and take longer to give up a silent connection.
+            // The servers take longer to give up a silent connection. MySQL and MariaDB send a heartbeat every second, but an
+            // idle PostgreSQL sends nothing.
             Some(receiver) => {
-                self.config.engine != EngineKind::Postgres
+                let is_overdue = |since| self.status.as_ref().is_some_and(|(at, _)| at.at_least_since(since) > patience / 2);
+                (self.config.engine != EngineKind::Postgres || self.behind_since.is_some_and(is_overdue))
                     && !receiver.receives
                     && Duration::from_millis(receiver.silent_ms) > patience
             }

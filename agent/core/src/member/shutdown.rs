@@ -114,7 +114,7 @@ impl Member {
     fn propose_step_down(&mut self, now: Clocks) {
         let (member, epoch) = (self.config.id, self.stepped_down_epoch);
         let is_due = self.state.is_primary_in(member, epoch)
-            && (self.is_cluster_stopped() || Reason::ClusterStopped.is_in(&self.record.vacated_reason));
+            && (self.is_cluster_stopped() || self.record.step_down_causes().has(Reason::ClusterStopped));
         if !is_due || self.shutdown.proposed_at.is_some_and(|at| now.at_most_since(at) < PROPOSE_RETRY) {
             return;
         }

@@ -97,6 +97,9 @@ impl Fencer {
     fn obstacle(&self, own: &Observation, devices: &[DeviceStatus]) -> Option<&'static str> {
         match own.rank {
             _ if self.last_heartbeat.as_ref().is_some_and(|peer| !peer.has_devices) => Some("that member has no fence devices"),
+            _ if self.uptime - self.replied_at > own.tolerance => {
+                Some("that member calls, but does not answer: open its peer port")
+            }
             Err(obstacle) => Some(obstacle),
             _ if !self.may_take_over(own) => Some(if self.needs_peer(own) {
                 "it has not heard from that member since its own start or pause"

@@ -234,6 +234,14 @@ fn missing_devices_never_leave_the_replica_as_the_only_voter() {
 }
 
 #[test]
+fn replica_is_not_ready_while_its_peer_calls_but_never_replies() {
+    let mut host = Host::armed();
+    host.own.primary = Some(PEER);
+    assert_eq!(host.next_power_off(&Input::Request(host.reply())), None);
+    assert_eq!(host.fencer.status(&host.own).state, FencingState::NotReady);
+}
+
+#[test]
 fn only_the_primary_fences_a_peer_that_calls_but_never_replies() {
     for primary in [ME, PEER] {
         let mut host = Host::armed();

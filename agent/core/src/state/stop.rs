@@ -1,13 +1,12 @@
 //! The state of a cluster between `regentctl stop` and its next primary.
 
-use super::{ClusterState, Command, HistoryEntry, Phase, PromotionReason, Rejection};
+use super::{ClusterState, Command, HistoryEntry, PromotionReason, Rejection};
 use crate::Reason;
 
 impl ClusterState {
     /// Whether the cluster was started after a stop, and has not selected a primary yet.
     pub(crate) fn is_starting(&self) -> bool {
-        !self.stopped
-            && matches!(self.phase_of(self.epoch), Some(Phase::Vacated { reason, .. }) if Reason::ClusterStopped.is_in(reason))
+        !self.stopped && self.phase_of(self.epoch).is_some_and(|phase| phase.causes().has(Reason::ClusterStopped))
     }
 
     /// Whether a switchover, a restore or a major upgrade is in progress.
@@ -32,7 +31,6 @@ impl HistoryEntry {
     /// Whether `regentctl start` or `regentctl restart` promoted the same primary again. That is not a failover.
     #[must_use]
     pub fn is_planned_start(&self) -> bool {
-        self.reason == PromotionReason::Restart
-            && (Reason::ClusterStopped.is_in(&self.why) || Reason::RollingRestart.is_in(&self.why))
+        self.reason == PromotionReason::Restart && self.causes().has_any(&[Reason::ClusterStopped, Reason::RollingRestart])
     }
 }

@@ -64,9 +64,22 @@ impl Pass {
         }
     }
 
+    /// Compares only `tables`.
+    #[must_use]
+    pub fn of_tables(tables: Vec<Table>, percent: f64, seed: u64) -> Self {
+        let cursor = PassCursor { left: tables.len() as u64, ..PassCursor::default() };
+        Self { tables: tables.into(), is_last_page: true, ..Self::new(cursor, percent, seed) }
+    }
+
     #[must_use]
     pub fn cursor(&self) -> &PassCursor {
         &self.cursor
+    }
+
+    /// Whether no read is waiting to be compared with another, so that a pause does no harm.
+    #[must_use]
+    pub fn is_between_chunks(&self) -> bool {
+        self.range.is_new()
     }
 
     /// Why the pass is waiting, or empty.

@@ -27,6 +27,8 @@ struct MemberOutcome {
     error: Option<String>,
     pending_restart: Vec<String>,
     overridden: Vec<String>,
+    /// The values that the server runs instead of the configured ones.
+    adjusted: BTreeMap<String, String>,
 }
 
 fn diff(Change { key, old, new, .. }: &Change) -> String {
@@ -60,7 +62,7 @@ pub(super) fn history<'a>(revisions: impl Iterator<Item = &'a Revision>) -> Stri
 
 impl MemberOutcome {
     fn text(&self) -> String {
-        match self.state.as_str() {
+        let state = match self.state.as_str() {
             "down" => "down, and applies it when it returns".to_owned(),
             "applying" => "still applying it: see `regentctl parameters`".to_owned(),
             "failed" => format!("failed: {}", self.error.as_deref().unwrap_or_default()),
@@ -70,8 +72,11 @@ impl MemberOutcome {
             _ if !self.pending_restart.is_empty() => {
                 format!("pending restart for {}: run `regentctl restart`", self.pending_restart.join(", "))
             }
-            _ => "applied".to_owned(),
-        }
+            _ if self.adjusted.is_empty() => "applied".to_owned(),
+            _ => String::new(),
+        };
+        let adjusted = self.adjusted.iter().map(|(name, value)| format!("the server has adjusted {name} to {value}"));
+        adjusted.chain(Some(state).filter(|state| !state.is_empty())).collect::<Vec<_>>().join("; ")
     }
 }
 

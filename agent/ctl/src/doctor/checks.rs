@@ -12,7 +12,6 @@ mod permissions;
 mod tests;
 mod virtual_ip;
 
-use regent_core::Reason;
 use regent_core::message::ServerStatus;
 use regent_core::view::{ClusterView, MemberView};
 
@@ -95,9 +94,9 @@ fn address_problems(facts: &Facts) -> Vec<Verdict> {
     problems.collect()
 }
 
-/// The remedy that [`Reason::CATALOG`] gives for the reason code in an agent's message, or `default` if it has no known code.
+/// The remedy for the reason code in an agent's message, or `default` if it has no known code.
 fn remedy_for(message: &str, default: &'static str) -> &'static str {
-    Reason::CATALOG.iter().find(|(reason, ..)| reason.is_in(message)).map_or(default, |(.., next_step)| next_step)
+    regent_core::Reasons::parse(message).iter().next().map_or(default, |reason| reason.explanation().1)
 }
 
 fn is_witness(member: &MemberView) -> bool {

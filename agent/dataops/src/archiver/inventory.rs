@@ -104,7 +104,9 @@ impl Inventory {
         self.last_scrub_ms = history.scrub.at.map(unix_ms);
         self.problems.extend(problems::fork(&scope.history_id, current.forks).into_iter().chain(problems::damage(&self.damage)));
         match (&current.restore_blocker, &current.unreplayable) {
-            (Some(refusal), _) if !Reason::NoBaseBackup.is_in(refusal) => self.problems.push(refusal.clone()),
+            (Some(refusal), _) if !regent_core::Reasons::parse(refusal).has(Reason::NoBaseBackup) => {
+                self.problems.push(refusal.clone())
+            }
             (None, Some(record)) => self.problems.push(problems::unreplayable(record)),
             (None, None) if !self.is_continuous => self.problems.push(problems::ARCHIVE_GAP.to_owned()),
             _ => {}

@@ -23,6 +23,8 @@ use super::scan::BackupScope;
 
 /// How often the repository's base backups are listed.
 const LIST_INTERVAL: Duration = Duration::from_secs(30);
+/// After a failure, which is reported until a listing succeeds.
+const RETRY_INTERVAL: Duration = Duration::from_secs(4);
 /// Shorter interval for a file:// repository, where listing costs nothing. It is longer than a problem must last to be
 /// notified, so that one which the next scan finds repaired is notified too.
 const DIR_LIST_INTERVAL: Duration = Duration::from_secs(12);
@@ -147,8 +149,9 @@ impl BackupScope {
             if is_new && !problem.is_empty() {
                 tracing::warn!("{problem}");
             }
+            let interval = if is_readable { LIST_INTERVAL } else { RETRY_INTERVAL };
             tokio::select! {
-                () = sleep(if self.store.is_directory() { DIR_LIST_INTERVAL } else { LIST_INTERVAL }) => {}
+                () = sleep(if self.store.is_directory() { DIR_LIST_INTERVAL } else { interval }) => {}
                 () = rescan.notified() => cache = None,
             }
         }

@@ -75,7 +75,7 @@ pub(super) async fn run(config: &Config, me: MemberId, plan: &RestorePlan) -> an
         }
         Err(error) if error.is::<Cancelled>() => Err(error),
         Err(error) => {
-            let error = if Reason::NotEnoughSpace.is_in(&format!("{error:#}")) { error.context(NO_SPACE_MESSAGE) } else { error };
+            let error = if causes(&error).has(Reason::NotEnoughSpace) { error.context(NO_SPACE_MESSAGE) } else { error };
             let is_damage =
                 super::target::damage_in(&error).is_some_and(|damage| damage.is_data() && !damage.needs_another_key());
             let error = if is_damage { error.context(Reason::BackupDamaged.tag("the backup is damaged")) } else { error };
@@ -85,10 +85,14 @@ pub(super) async fn run(config: &Config, me: MemberId, plan: &RestorePlan) -> an
     }
 }
 
+fn causes(error: &anyhow::Error) -> regent_core::Reasons {
+    regent_core::Reasons::parse(&format!("{error:#}"))
+}
+
 /// Records a failed drill if no backup can be restored. Ignores errors that say nothing about the backups, such as a wrong --key.
 pub(super) async fn record_unrestorable(member: &str, error: &anyhow::Error) {
     if let Some(Unrestorable { backups: Some(history), .. }) = error.downcast_ref()
-        && !Reason::BackupKeyInvalid.is_in(&error.to_string())
+        && !causes(error).has(Reason::BackupKeyInvalid)
     {
         record_planning_failure(history, member, error).await;
     }

@@ -93,7 +93,7 @@ impl RestorePlan {
         // Ignore a failure caused by a full disk, because it says nothing about the backup. Also ignore one caused by damaged
         // objects or by a transaction, because planning has just checked for those again.
         let checked = [Reason::NotEnoughSpace, Reason::BackupDamaged, Reason::ArchiveGap];
-        let is_outdated = |last: &Drill| checked.iter().any(|reason| reason.is_in(&last.error));
+        let is_outdated = |last: &Drill| regent_core::Reasons::parse(&last.error).has_any(&checked);
         match self.history.last_drill().await?.filter(applies).filter(|last| !is_outdated(last)) {
             Some(Drill { member, error, .. }) => {
                 bail!("the last restore of this backup failed on {member}: {error}; `regent restore --drill` tries it again")

@@ -335,6 +335,11 @@ impl Backup for Mariadb {
         None
     }
 
+    async fn log_readers(&self, own: &Position, deadline: Duration) -> Result<Vec<(String, Option<Position>)>, EngineError> {
+        let call = Call::new("list the readers of the binlog", deadline);
+        crate::mysql_family::binlog_purge::readers(&mut self.binlog_target.connect(&call).await?, &call, self.kind(), own).await
+    }
+
     async fn retain_unarchived_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("retain the binary logs for archiving", deadline);
         // Use a separate connection, so that health probes never wait for binlog retention.
@@ -434,6 +439,16 @@ impl BinlogReplication for Mariadb {
     async fn failed_applier(&self, deadline: Duration) -> Result<Option<FrozenState>, EngineError> {
         let call = Call::new("read the applied position", deadline);
         ServerState::read(&mut *self.control(&call).await?, &call).await?.failed_applier()
+    }
+
+    async fn skip_failed_transaction(&self, gtid: &str, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("skip a transaction", deadline);
+        let mut sql = self.control(&call).await?;
+        FailedTransaction::require(super::relay::failed_transaction(&mut sql, &call).await?, gtid)?;
+        super::relay::skip(&mut sql, &call, gtid).await?;
+        // The applier goes on by itself after this wait, and the status shows whether it has stopped again.
+        let _started = super::relay::replay(&mut sql, &call.within(Duration::from_secs(1))).await;
+        Ok(())
     }
 
     async fn discard_relay_logs(&self, deadline: Duration) -> Result<(), EngineError> {

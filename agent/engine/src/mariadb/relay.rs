@@ -127,6 +127,12 @@ pub(super) async fn failed_transaction(sql: &mut Session, call: &Call) -> Result
     Ok(None)
 }
 
+/// Counts `gtid` as applied, so that the next [`replay`] begins after it.
+pub(super) async fn skip(sql: &mut Session, call: &Call, gtid: &str) -> Result<(), EngineError> {
+    let position = super::state::parse_gtids(&format!("{},{gtid}", ServerState::read(sql, call).await?.newest_gtids()?))?;
+    Ok(sql.run(call, &format!("STOP SLAVE; SET GLOBAL gtid_slave_pos = {}", literal(&position.newest_per_domain()))).await?)
+}
+
 fn next_file(file: &str) -> Option<String> {
     let (base, number) = file.rsplit_once('.')?;
     let next = number.parse::<u64>().ok()? + 1;

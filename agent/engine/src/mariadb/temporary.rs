@@ -10,7 +10,7 @@ use regent_core::{EngineKind, Position};
 use regent_supervisor::protocol::Start;
 
 use super::relay::{self, SQL_TIMEOUT};
-use super::state::{ServerState, parse_gtids};
+use super::state::ServerState;
 use super::{Mariadb, copy};
 use crate::error::EngineError;
 use crate::host::Host;
@@ -77,9 +77,7 @@ impl TemporaryOps for Mariadb {
 
     async fn skip_transaction(&self, gtid: &str, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("skip a transaction", deadline);
-        let mut sql = self.control(&call).await?;
-        let position = parse_gtids(&format!("{},{gtid}", ServerState::read(&mut sql, &call).await?.newest_gtids()?))?;
-        Ok(sql.run(&call, &format!("STOP SLAVE; SET GLOBAL gtid_slave_pos = {}", literal(&position.newest_per_domain()))).await?)
+        relay::skip(&mut *self.control(&call).await?, &call, gtid).await
     }
 
     async fn replay_progress(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {

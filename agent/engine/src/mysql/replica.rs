@@ -403,6 +403,18 @@ pub(super) async fn await_receiver(
     }
 }
 
+impl Mysql {
+    /// Commits an empty transaction as `gtid`, so that the applier passes over the real one. `read_only` stays on meanwhile.
+    pub(super) async fn commit_empty_and_resume(&self, gtid: &str, call: &Call) -> Result<(), EngineError> {
+        let mut session = self.marker.lock(call).await?;
+        let empty = format!("SET gtid_next = {}; BEGIN; COMMIT", literal(gtid));
+        let committed = session.run(call, &format!("STOP REPLICA; SET GLOBAL super_read_only = OFF; {empty}")).await;
+        session.run(call, "SET gtid_next = 'AUTOMATIC'; SET GLOBAL super_read_only = ON").await?;
+        committed?;
+        Ok(session.run(call, "START REPLICA SQL_THREAD").await?)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,7 +13,7 @@ use super::Mysql;
 use super::state::State;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::mysql_family::session::{Call, literal};
+use crate::mysql_family::session::Call;
 use crate::mysql_family::temporary;
 use crate::temporary::{Handover, ReplayProgress, TemporaryOps};
 use crate::types::Donor;
@@ -77,10 +77,7 @@ impl TemporaryOps for Mysql {
     }
 
     async fn skip_transaction(&self, gtid: &str, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("skip a transaction", deadline);
-        let empty = format!("SET gtid_next = {}; BEGIN; COMMIT; SET gtid_next = 'AUTOMATIC'", literal(gtid));
-        let sql = format!("STOP REPLICA; {ENABLE_WRITES}; {empty}; SET GLOBAL super_read_only = ON; START REPLICA SQL_THREAD");
-        Ok(self.marker.lock(&call).await?.run(&call, &sql).await?)
+        self.commit_empty_and_resume(gtid, &Call::new("skip a transaction", deadline)).await
     }
 
     async fn replay_progress(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {

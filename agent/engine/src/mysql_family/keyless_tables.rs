@@ -22,5 +22,5 @@ pub(crate) async fn warning(sql: &mut Session, call: &Call) -> Result<Option<Str
     let names = tables.iter().take(LISTED_MAX).map(|row| row.text("name")).collect::<Vec<_>>().join(", ");
     let more = if tables.len() > LISTED_MAX { " and others" } else { "" };
     let message = format!("large changes to tables without a primary key can delay a failover by minutes: {names}{more}");
-    Ok((!tables.is_empty()).then(|| Reason::TablesWithoutKey.tag(message)))
+    Ok((!tables.is_empty()).then(|| Reason::TablesWithoutKey.tag(Reason::escape(&message))))
 }

@@ -15,6 +15,7 @@ mod node;
 mod pool_dump;
 
 use async_trait::async_trait;
+pub(crate) use catalog::{MARIADB_TABLE_NAME, split_name};
 use regent_core::EngineKind;
 
 use super::session::{Call, PersistentConnection, Target};
@@ -63,7 +64,8 @@ impl CacheWarmer for Warmer {
         let mut session = self.admin.lock(&call).await?;
         let cached = pool_dump::read(&mut session, host, &call).await?;
         let indexes = catalog::indexes(&mut session, self.kind, &cached.largest_spaces()).await?;
-        Ok(Box::new(hot_set::Branches::find(host, cached, indexes).await))
+        let reported = catalog::user_spaces(&mut session, self.kind, &cached.spaces_with(hot_set::REPORTED_PAGES_MIN)).await?;
+        Ok(Box::new(hot_set::Branches::find(host, cached, indexes, &reported).await))
     }
 
     async fn plan(&self, _: &dyn Host, part: Part, _: bool) -> Vec<Load> {

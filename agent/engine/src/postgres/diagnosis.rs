@@ -59,6 +59,7 @@ impl Postgres {
             let call = Call::new("ask the primary why it does not stream", QUERY_TIMEOUT);
             let diagnosis = diagnose(&local, (&primary, cascading), &reported, call)
                 .await
+                .map_err(super::directory::explain_lockout)
                 .unwrap_or_else(|error| Diagnosis::Unknown(format!("{error}: check both servers' logs")));
             let mut state = shared.lock().expect("nothing panics while it holds the memory");
             if state.upstream == upstream && state.streaming_since.is_none_or(|since| since.elapsed() < INTERVAL) {

@@ -7,7 +7,7 @@
 //! ```
 
 use regent_core::Position;
-use regent_core::position::Lsn;
+use regent_core::position::{Lsn, WalPosition};
 
 use super::Postgres;
 use super::session::{Call, literal};
@@ -34,6 +34,23 @@ enum SlotAction {
 }
 
 impl Postgres {
+    pub(super) async fn readers_without_slots(&self, call: Call) -> Result<Vec<(String, Option<Position>)>, EngineError> {
+        let sql = "SELECT application_name AS name, flush_lsn::text AS lsn FROM pg_stat_replication \
+             WHERE state <> 'backup' AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active)";
+        let rows = self.status.lock(call).await?.rows(sql).await?;
+        let position = |lsn| Position::Postgres(WalPosition { lsn, ..WalPosition::default() });
+        Ok(rows.iter().map(|row| (row.text("name").to_owned(), row.parse("lsn").map(position))).collect())
+    }
+
+    pub(super) async fn release_wal(&self, wal_bytes: u64, call: Call) -> Result<(), EngineError> {
+        let mut session = self.status.target().connect(call).await?;
+        let sql = format!(
+            "SELECT (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - redo_lsn \
+             > {wal_bytes})::text AS is_due FROM pg_control_checkpoint()"
+        );
+        if session.row(&sql).await?.flag("is_due") { session.run("CHECKPOINT").await } else { Ok(()) }
+    }
+
     pub(super) async fn retain_wal(&self, archived: Option<&ArchivedLog>, call: Call) -> Result<(), EngineError> {
         // Open a new connection, so that slot maintenance does not delay the health probes on the status connection.
         let mut session = self.status.target().connect(call).await?;
@@ -78,8 +95,6 @@ fn next_action(archived: Option<&ArchivedLog>, written: Lsn, slot: Option<Option
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
-
-    use regent_core::position::WalPosition;
 
     use super::*;
 

@@ -34,7 +34,7 @@ impl Postgres {
         let rows = self.status.target().connect(call).await?.rows(UNSAFE_SUBSCRIPTIONS).await?;
         let names: Vec<String> = rows.iter().map(|row| format!("{} in {}", row.text("subname"), row.text("datname"))).collect();
         let message = format!("a failover could lose rows of these subscriptions: {}", names.join(", "));
-        Ok((!names.is_empty()).then(|| Reason::SubscriptionAsynchronous.tag(message)))
+        Ok((!names.is_empty()).then(|| Reason::SubscriptionAsynchronous.tag(Reason::escape(&message))))
     }
 
     async fn make_synchronous(&self, name: &str, database: &str, call: Call) -> Result<(), EngineError> {

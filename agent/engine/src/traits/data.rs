@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use regent_core::MemberId;
+use regent_core::{MemberId, Position};
 use regent_supervisor::protocol::Job;
 
 use crate::{
@@ -65,6 +65,15 @@ pub trait Backup: Send + Sync {
     /// As [`crate::traits::Health::status`]. Retry.
     #[released_as(keep_log)]
     async fn retain_unarchived_log(&self, archived: Option<&ArchivedLog>, deadline: Duration) -> Result<(), EngineError>;
+
+    /// The replicas and CDC consumers that stream from this server without a slot, each with its name and what it has received,
+    /// if that is known. The server was at `own` before this call.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`].
+    async fn log_readers(&self, _own: &Position, _deadline: Duration) -> Result<Vec<(String, Option<Position>)>, EngineError> {
+        Ok(Vec::new())
+    }
 }
 
 /// Takes over data that Regent did not create.

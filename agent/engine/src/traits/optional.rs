@@ -69,6 +69,14 @@ pub trait WalRetention: Send + Sync {
         Ok(None)
     }
 
+    /// Writes a checkpoint if a crash recovery would need more than `wal_bytes`.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`]. A checkpoint that times out keeps running.
+    async fn checkpoint_beyond(&self, _wal_bytes: u64, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Sets whether the server writes the WAL that CDC consumers need, from its next start.
     #[released_as(want_changes)]
     fn set_cdc_enabled(&self, wanted: bool);
@@ -134,6 +142,14 @@ pub trait BinlogReplication: Send + Sync {
     /// As [`crate::traits::Health::status`].
     async fn failed_applier(&self, _deadline: Duration) -> Result<Option<crate::FrozenState>, EngineError> {
         Ok(None)
+    }
+
+    /// Lets the applier continue after `gtid`, without its changes. The receiver must be stopped.
+    ///
+    /// # Errors
+    /// [`crate::Fault::Refused`]: the applier has not stopped at that transaction, and nothing was changed.
+    async fn skip_failed_transaction(&self, _gtid: &str, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::unsupported("skip a transaction"))
     }
 
     /// Deletes the replication channel with its relay logs. They may hold the last copy of acknowledged transactions.

@@ -52,6 +52,10 @@ impl Contents for Mariadb {
         self.0.checksum(chunk, deadline).await
     }
 
+    async fn rebuilt_tables(&self, deadline: Duration) -> Result<Vec<Table>, EngineError> {
+        self.0.rebuilds.poll(&Call::new("find rebuilt tables", deadline)).await
+    }
+
     async fn has_applied(&self, position: &str, deadline: Duration) -> Result<bool, EngineError> {
         if position.is_empty() {
             return Ok(true);

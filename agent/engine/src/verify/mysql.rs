@@ -49,6 +49,10 @@ impl Contents for Mysql {
         self.0.checksum(chunk, deadline).await
     }
 
+    async fn rebuilt_tables(&self, deadline: Duration) -> Result<Vec<Table>, EngineError> {
+        self.0.rebuilds.poll(&Call::new("find rebuilt tables", deadline)).await
+    }
+
     async fn has_applied(&self, position: &str, deadline: Duration) -> Result<bool, EngineError> {
         let call = Call::new("compare positions", deadline);
         let sql = format!("SELECT GTID_SUBSET({}, @@GLOBAL.gtid_executed) AS applied", literal(position));

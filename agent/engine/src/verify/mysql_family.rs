@@ -28,6 +28,7 @@ const LOCKING_ENGINES: [&str; 2] = ["Aria", "MyISAM"];
 /// The connection and the logic that MySQL and MariaDB share.
 pub(super) struct TableReader {
     pub(super) account: CheckAccount,
+    pub(super) rebuilds: super::rebuilds::Rebuilds,
     /// Builds the statement that sets the server-side timeout for a SELECT.
     timeout_sql: fn(Duration) -> String,
     /// The SQL expression for the position of all visible transactions.
@@ -55,7 +56,12 @@ enum ReadError {
 
 impl TableReader {
     pub(super) fn new(kind: EngineKind, admin: Target, timeout_sql: fn(Duration) -> String, position: &'static str) -> Self {
-        Self { account: CheckAccount::new(kind, admin, timeout_sql(STATEMENT_TIMEOUT)), timeout_sql, position_sql: position }
+        Self {
+            rebuilds: super::rebuilds::Rebuilds::new(kind, admin.clone()),
+            account: CheckAccount::new(kind, admin, timeout_sql(STATEMENT_TIMEOUT)),
+            timeout_sql,
+            position_sql: position,
+        }
     }
 
     pub(super) fn disconnect(&self) {

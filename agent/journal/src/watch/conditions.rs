@@ -1,5 +1,6 @@
 //! The alert conditions. The Raft leader reports those of the cluster, and each member reports its own.
 
+use regent_core::Reason;
 use regent_core::health::{Answer, Health};
 use regent_core::member_names::MemberNames;
 use regent_core::message::Role;
@@ -9,6 +10,8 @@ use super::Status;
 use crate::alerts::{Condition, Finding};
 use crate::export::{duration, time};
 
+/// Warnings of a member that is fine at most moments, but keeps failing.
+const REPEATED: [Reason; 4] = [Reason::ServerCrashing, Reason::StartFailing, Reason::ApplierFailing, Reason::RecloneRepeated];
 const FREE_PERCENT_MIN: u64 = 10;
 const CERTIFICATE_NOTICE_MS: u64 = 30 * 86_400_000;
 /// How late the archiver's report may be. One upload cycle can take minutes on a slow repository.
@@ -81,7 +84,9 @@ fn unhealthy_replicas(status: Status<'_>) -> Option<String> {
         },
         reason => Some(format!("{}: {}", member.name, MemberNames::from(status.cluster).apply(reason))),
     });
-    Some(problems.collect::<Vec<_>>().join("; ")).filter(|problems| !problems.is_empty())
+    let repeated =
+        status.cluster.members.iter().filter_map(|member| Some(format!("{}: {}", member.name, member.warning_of(&REPEATED)?)));
+    Some(problems.chain(repeated).collect::<Vec<_>>().join("; ")).filter(|problems| !problems.is_empty())
 }
 
 fn check_backups(status: Status<'_>) -> Finding {

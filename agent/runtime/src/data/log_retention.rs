@@ -97,7 +97,7 @@ pub(crate) async fn archive_obstacle(
     Ok((!is_reached).then_some(ARCHIVE_BEHIND))
 }
 
-fn reaches(archived: &Position, start: &Position) -> bool {
+pub(super) fn reaches(archived: &Position, start: &Position) -> bool {
     match (archived, start) {
         // The start of the WAL may lie on an earlier timeline.
         (Position::Postgres(archived), Position::Postgres(start)) => archived.lsn >= start.lsn,
@@ -112,10 +112,21 @@ async fn archived_by_primary(shared: &Shared) -> Option<Position> {
     timeout(QUERY_TIMEOUT, agent.backups()).await.ok()?.ok()?.stored
 }
 
+/// Whether backups are on, in the cluster's configuration or in that of this member's archiver.
+pub(super) async fn is_archiving(shared: &Shared) -> bool {
+    let is_active =
+        |status: BackupStatus| clock::wall_ms().saturating_sub(status.at_ms) < ARCHIVER_EXPIRY_MS && !status.store.is_empty();
+    shared.operations.config().backup.is_some() || read_status(shared).await.is_some_and(is_active)
+}
+
+async fn read_status(shared: &Shared) -> Option<BackupStatus> {
+    let exchange = shared.exchange_dir.clone();
+    tokio::task::spawn_blocking(move || backup_status::read(&exchange)).await.ok().flatten()
+}
+
 /// How far the archive reaches, as this member's archiver has last reported it.
 pub(super) async fn read_archive_progress(shared: &Shared) -> Option<ArchivedLog> {
-    let exchange = shared.exchange_dir.clone();
-    let status = tokio::task::spawn_blocking(move || backup_status::read(&exchange)).await.ok().flatten();
+    let status = read_status(shared).await;
     let free_space = shared.volume.borrow().map(|volume| volume.free_bytes);
     archive_progress(status?, clock::wall_ms(), free_space)
 }

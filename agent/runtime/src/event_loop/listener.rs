@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::Event;
 use crate::membership::leaving::Departure;
+use crate::server::incidents::Incident;
 use crate::server::mount_guard::MountGuard;
 use crate::shared::Shared;
 
@@ -124,16 +125,15 @@ impl Listener {
                     [port, 0] => format!("port {port}"),
                     [port, admin] => format!("port {port} or {admin}"),
                 };
-                format!("the server exited with {code}: {}", exit_diagnosis::explain(&exited.tail, starting, &ports))
+                let cause = regent_core::Reason::escape(&exit_diagnosis::explain(&exited.tail, starting, &ports));
+                format!("the server{}{code}: {cause}", regent_core::compat::EXITED_WITH)
             }
             (_, Some(signal)) => format!("the server was terminated by signal {signal}"),
             _ => "the server exited".to_owned(),
         };
         tracing::warn!(reason, "Server ended");
-        // A start that fails stays visible until one succeeds, so only the crashes of a running server need to be remembered.
-        if gave_up && !starting {
-            self.shared.crashes.record(regent_node::clock::now());
-            self.shared.conditions.metrics().member.count_crash();
+        if gave_up {
+            self.shared.record_incident(if starting { Incident::FailedStart } else { Incident::Crash }, &reason);
         }
         if exited.code != Some(0) {
             self.shared.crash_reason.send_replace(reason.clone());

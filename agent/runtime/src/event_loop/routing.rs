@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use regent_core::health::Health;
+use regent_core::Reason;
+use regent_core::health::{Answer, Health};
 use regent_core::message::{Announce, Role};
 use regent_core::settings::SUSPENSION_LIMIT;
 use regent_core::state::{ClusterState, Phase};
+use regent_core::time::Deadline;
+use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Clocks, Epoch, MemberId};
 use regent_router::{Route, Token};
 
@@ -21,6 +24,9 @@ const REPLICA_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Extra time before reads are routed to a former primary. It closes all client sessions during its drain period (`drain_ms`),
 /// and needs a moment afterwards to admit clients again.
 const READMISSION_DELAY: Duration = Duration::from_secs(1);
+
+/// Readers lose their sessions on a replica that leaves the route, so one failed probe or a restart of its agent must not do that.
+const READER_GRACE: Duration = Duration::from_secs(3);
 
 /// This agent's knowledge of the primary.
 #[derive(Debug, Default)]
@@ -45,9 +51,23 @@ pub(crate) struct Routing {
     /// When each recent primary was last the route's primary. No reads are routed to it during its drain period.
     recent_primaries: BTreeMap<MemberId, Clocks>,
     last_route: Option<Route>,
+    /// From when each member gets no readers, unless its health improves.
+    unreadable_from: BTreeMap<MemberId, Deadline>,
 }
 
 impl Routing {
+    /// Call it with each new view of the cluster.
+    pub(super) fn observe_health(&mut self, now: Clocks, cluster: &ClusterView) {
+        let from = |member: &MemberView| match Health::of(member, cluster) {
+            health if health.is_stale() => Some(Deadline(now)),
+            Health { reachable: Answer::No(_), .. } | Health { readable: Answer::No(Reason::ServerNotRunning), .. } => {
+                Some(self.unreadable_from.get(&member.id).copied().unwrap_or_else(|| now.deadline(READER_GRACE)))
+            }
+            _ => None,
+        };
+        self.unreadable_from = cluster.members.iter().filter_map(|member| Some((member.id, from(member)?))).collect();
+    }
+
     /// Counts the quorum as confirmed at `now`, so that after the agent's start, clients wait for one lease before they are
     /// refused.
     pub(crate) fn new(now: Clocks) -> Self {
@@ -188,8 +208,7 @@ impl Runtime {
     /// Whether clients may read from a replica, as far as this agent knows. Reads continue while a failover pauses its replication.
     pub(super) fn is_readable(&self, now: Clocks, id: MemberId) -> bool {
         let can_read = |role| matches!(role, Role::Replica | Role::Frozen);
-        let cached = self.shared.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner);
-        if cached.1.members.iter().any(|member| member.id == id && Health::of(member, &cached.1).is_stale()) {
+        if self.routing.unreadable_from.get(&id).is_some_and(|from| from.over_for_holder(now)) {
             return false;
         }
         if id == self.shared.me {

@@ -39,7 +39,7 @@ impl Runtime {
         report.trouble = self.shared.conditions.append_to(std::mem::take(&mut report.trouble));
         // Ignore a probe that only hit the connection limit, because existing sessions can still write.
         let failed =
-            self.probes.get(WRITE_PROBE).is_some_and(|probe| !probe.ok && !Reason::TooManyConnections.is_in(&probe.error));
+            self.probes.get(WRITE_PROBE).is_some_and(|probe| !probe.ok && !probe.problems().has(Reason::TooManyConnections));
         if failed && self.member.is_serving() {
             report.write_obstacle.get_or_insert(WriteBlocker::WriteProbe);
         }
@@ -50,7 +50,7 @@ impl Runtime {
         if let Some(problem) = self.shared.mount_error.borrow().as_ref() {
             report.trouble.clone_from(problem);
         }
-        self.shared.crashes.add_to(report, clock::now());
+        self.shared.incidents.add_to(report, clock::now());
         report.verify = self.shared.verify.view(report.role);
         report.certificate = self.shared.certificate();
         report.capture = self.shared.cdc.view();
@@ -60,7 +60,6 @@ impl Runtime {
         report.warnings.extend(self.shared.password_rotation.warning());
         report.warnings.extend(self.shared.db_tls.warnings());
         report.warnings.extend(self.shared.downgrade_warning.borrow().clone());
-        // Only the primary reports them, because that is where users correct them.
         report.warnings.extend(self.shared.schema_hazards.borrow().iter().filter(|_| self.member.is_serving()).cloned());
         report.warnings.extend(self.shared.cdc.warnings());
         report.warnings.extend(regent_node::pod::ownership::warning(&self.shared.agent_dir));
@@ -136,9 +135,7 @@ impl Runtime {
                     view.name = source.address();
                 }
                 view.role = effective_role(id, report, state);
-                view.writable =
-                    view.role == Role::Primary && state.is_primary_in(id, state.epoch) && report.vacated < state.epoch;
-                view.writable &= !matches!(report.write_obstacle, Some(WriteBlocker::NoLease | WriteBlocker::ReadOnly));
+                view.writable = is_writable(id, view.role, report, state);
                 let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
                 view.age_ms = Some(age_ms);
                 let granted = coordinator.lease_left(now).filter(|_| state.is_primary_in(id, state.epoch));
@@ -250,7 +247,9 @@ impl Runtime {
         self.status_published_at = Some(now);
         // Omit the server's certificates, which only other agents need.
         let member = MemberView { server_tls: None, ..self.member_view(now) };
+        self.shared.watch_applier(&member);
         let cluster = self.brief_view(now);
+        self.routing.observe_health(now, &cluster);
         let raft = self.shared.consensus().metrics();
         self.metrics.observe_raft(&raft, cluster.leader);
         let mut slot = self.shared.cached_status.write().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -304,6 +303,12 @@ fn effective_role(id: MemberId, report: &Report, state: &ClusterState) -> Role {
     }
 }
 
+/// Whether a member with this `report` takes writes. The member's own agent knows better, from its lease.
+fn is_writable(id: MemberId, role: Role, report: &Report, state: &ClusterState) -> bool {
+    let is_blocked = matches!(report.write_obstacle, Some(WriteBlocker::NoLease | WriteBlocker::ReadOnly));
+    role == Role::Primary && state.is_primary_in(id, state.epoch) && report.vacated < state.epoch && !is_blocked
+}
+
 /// How long a failover to this member would wait for it to apply its backlog. `None` if it is not a candidate for promotion.
 fn candidate_apply_ms(id: MemberId, report: &Report, state: &ClusterState) -> Option<u64> {
     report.apply_ms.filter(|_| state.is_candidate(id) && matches!(report.role, Role::Replica | Role::Frozen))
@@ -339,8 +344,9 @@ fn warnings(id: MemberId, report: &Report, state: &ClusterState) -> Vec<String> 
     let days_left =
         report.certificate.as_ref().map(|certificate| certificate.ends.saturating_sub(clock::wall_ms() / 1000) / 86_400);
     if let Some(days) = days_left.filter(|days| *days < CERT_WARNING_DAYS) {
-        messages
-            .push(format!("the certificate of {id}, or its CA, expires in {days} days: renew it with `regentctl certs rotate`"));
+        let message =
+            format!("the certificate of {id}, or its CA, expires in {days} days: renew it with `regentctl certs rotate`");
+        messages.push(Reason::CertificateExpiring.tag(message));
     }
     messages
 }
@@ -368,7 +374,7 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
         lag_ms: report.lag_ms.filter(|_| !primary),
         estimated_failover_ms: candidate_apply_ms(id, report, state).map(|ms| ms.saturating_add(BASE_FAILOVER_MS)),
         lease_ms: None,
-        writable: report.role == Role::Primary && primary && report.epoch == state.epoch && report.vacated < state.epoch,
+        writable: is_writable(id, report.role, report, state),
         says_writable: false,
         write_obstacle: report.write_obstacle,
         draining: report.draining,
@@ -409,7 +415,7 @@ fn unhealthy_reason(report: &Report) -> String {
         "" if mismatch.is_empty() && report.draining => "draining: clients of the former primary are disconnected".to_owned(),
         "" => mismatch,
         // The report already mentions the mismatch if the member is to be recloned.
-        problem if mismatch.is_empty() || Reason::DataMismatch.is_in(problem) => problem.to_owned(),
+        problem if mismatch.is_empty() || report.problems().has(Reason::DataMismatch) => problem.to_owned(),
         problem => format!("{problem}; {mismatch}"),
     }
 }

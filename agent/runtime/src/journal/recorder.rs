@@ -67,16 +67,18 @@ impl Recorder {
         }
     }
 
-    pub(super) fn run(mut self, queue: &Receiver<(u64, Event)>) {
+    pub(super) fn run(mut self, queue: &Receiver<(u64, String, Event)>) {
         let left_open = self.checkpoint.open.take();
         self.append(left_open.map(|span| (span.to_ms, Event::Writable(span))));
         for tick in 1_u64.. {
             let until = Instant::now() + TICK;
-            while let Some(event) = until.checked_duration_since(Instant::now()).and_then(|left| queue.recv_timeout(left).ok()) {
+            while let Some((at_ms, summary, event)) =
+                until.checked_duration_since(Instant::now()).and_then(|left| queue.recv_timeout(left).ok())
+            {
                 // Flush at once only for API requests. Other events wait for the next tick: the end of a writable time span is
                 // recorded during a failover, when the promotion needs the disk.
-                let is_request = matches!(event.1, Event::Request(_));
-                self.append([event]);
+                let is_request = matches!(event, Event::Request(_));
+                self.append_one(at_ms, summary, event);
                 if is_request {
                     let _retried_at_the_tick = lock(&self.journal.store).flush();
                 }
@@ -120,10 +122,14 @@ impl Recorder {
 
     fn append(&self, events: impl IntoIterator<Item = (u64, Event)>) {
         for (at_ms, event) in events {
-            let mut store = lock(&self.journal.store);
-            store.append(clock::wall_ms(), at_ms, event);
-            self.journal.newest_seq.send_replace(store.last_seq());
+            self.append_one(at_ms, event.summary(), event);
         }
+    }
+
+    fn append_one(&self, at_ms: u64, summary: String, event: Event) {
+        let mut store = lock(&self.journal.store);
+        store.append_with_summary(clock::wall_ms(), at_ms, summary, event);
+        self.journal.newest_seq.send_replace(store.last_seq());
     }
 
     fn observe_cluster(&mut self) -> Vec<(u64, Event)> {

@@ -120,10 +120,12 @@ pub(super) async fn run(
     if !request.dry_run {
         let version = next.version;
         presence.propose(shared, OperationsUpdate::Configuration(next)).await?;
-        let names = changes.iter().filter_map(|change| change.key.strip_prefix("parameters.")).collect();
-        let members = status::of_all(shared, &presence, version, false).await;
-        (reply["version"], reply["members"]) =
-            (json!(version), members.iter().map(|member| member.outcome(version, &names)).collect());
+        let names: BTreeSet<&str> = changes.iter().filter_map(|change| change.key.strip_prefix("parameters.")).collect();
+        let members = status::of_all(shared, &presence, version, !names.is_empty()).await;
+        (reply["version"], reply["members"]) = (
+            json!(version),
+            members.iter().map(|member| member.outcome(shared.operations.host_files.engine, version, &names)).collect(),
+        );
     }
     Ok(reply)
 }

@@ -66,7 +66,7 @@ fn of_member(engine: EngineKind, version: u64, status: &Status, witness: bool) -
             found.push((Kind::Persisted, format!("{statement} sets {name} to '{value}' on this member only")));
         } else if let Some(value) = parameter.running.as_ref().filter(|_| parameter.changed_at_runtime) {
             found.push((Kind::ChangedAtRuntime, format!("SET GLOBAL changed {name} to '{value}', until the next restart")));
-        } else if let Some((desired, running)) = adjusted(parameter).filter(|_| engine != EngineKind::Postgres) {
+        } else if let Some((desired, running)) = adjusted(engine, parameter) {
             found.push((Kind::Adjusted, format!("{name} is set to {desired}, but the server runs with {running}")));
         }
     }
@@ -74,9 +74,10 @@ fn of_member(engine: EngineKind, version: u64, status: &Status, witness: bool) -
 }
 
 /// The desired and the running number, if they differ. MySQL and MariaDB clamp a number that PostgreSQL would refuse.
-fn adjusted(parameter: &Parameter) -> Option<(&str, &str)> {
+pub(super) fn adjusted(engine: EngineKind, parameter: &Parameter) -> Option<(&str, &str)> {
     let (desired, running) = (parameter.desired.as_deref()?, parameter.running.as_deref()?);
-    (!parameter.pending_restart && is_adjusted(parse_size(desired)?, running)).then_some((desired, running))
+    (engine != EngineKind::Postgres && !parameter.pending_restart && is_adjusted(parse_size(desired)?, running))
+        .then_some((desired, running))
 }
 
 fn differences<'a>(table: &'a Table<'_>, members: &'a [&str]) -> impl Iterator<Item = String> + 'a {

@@ -53,6 +53,8 @@ pub(crate) enum Request {
     DrainProxies(Policy),
     /// Exchange heartbeats between two members with power fencing.
     FencingHeartbeat(regent_core::power_fencing::Heartbeat),
+    /// Report how much of the binlog or WAL this member and the consumers that it has seen have.
+    LogProgress,
 }
 
 /// Boxed, because some requests make further calls.
@@ -69,8 +71,9 @@ fn answer(shared: &Arc<Shared>, from: MemberId, request: Request) -> BoxFuture<'
             }
             Request::HotSet(query) => warming::source::answer(shared, from, query).await?,
             Request::FencingHeartbeat(heartbeat) => json!(crate::power_fencing::answer_heartbeat(shared, from, heartbeat).await),
+            Request::LogProgress => json!(crate::data::log_readers::own_progress(shared).await),
             Request::Warm => json!(warming::demand(shared).await),
-            Request::WarmingStatus => json!(warming::own_status(shared)),
+            Request::WarmingStatus => json!(warming::own_status(shared).await),
             Request::PrepareProxies { to, policy } => json!(switchover::primary::prepare(shared, to, policy).await),
             Request::DrainProxies(policy) => json!(switchover::primary::drain(shared, policy).await),
             Request::Notify { target, message } => json!(notify::relay(shared, &target, &message).await?),

@@ -38,7 +38,7 @@ pub(super) async fn coordinate(shared: Arc<Shared>) {
         } else if let Err(error) = step(&shared, &mut progress, started.elapsed()).await {
             tracing::debug!(%error, "The rolling restart waits");
             progress.obstacle = shared.with_names(&error.to_string());
-            if Reason::SessionsWouldClose.is_in(&progress.obstacle) {
+            if regent_core::Reasons::parse(&progress.obstacle).has(Reason::SessionsWouldClose) {
                 sleep(ABORTED_RETRY_DELAY).await;
             }
         }

@@ -98,7 +98,7 @@ impl Status {
 
 impl MemberStatus {
     /// What became of a change of the parameters `names` on this member.
-    pub(super) fn outcome(&self, version: u64, names: &BTreeSet<&str>) -> Value {
+    pub(super) fn outcome(&self, engine: regent_core::EngineKind, version: u64, names: &BTreeSet<&str>) -> Value {
         let Ok(status) = &self.status else { return json!({ "name": self.name, "state": "down" }) };
         let state = match &status.problem {
             _ if status.version < version => "applying",
@@ -107,7 +107,13 @@ impl MemberStatus {
         };
         let [pending, overridden]: [Vec<&String>; 2] =
             [&status.pending, &status.overridden].map(|all| all.iter().filter(|name| names.contains(name.as_str())).collect());
-        json!({ "name": self.name, "state": state, "error": status.problem, "pending_restart": pending, "overridden": overridden })
+        let changed = status.parameters.iter().flatten().filter(|(name, _)| names.contains(name.as_str()));
+        let adjusted: BTreeMap<_, _> =
+            changed.filter_map(|(name, parameter)| Some((name, super::drift::adjusted(engine, parameter)?.1))).collect();
+        json!({
+            "name": self.name, "state": state, "error": status.problem,
+            "pending_restart": pending, "overridden": overridden, "adjusted": adjusted,
+        })
     }
 }
 

@@ -219,7 +219,8 @@ impl Rotation {
         let error = receiver.filter(|receiver| !receiver.connected).map(|receiver| receiver.error);
         // PostgreSQL does not report why a receiver is disconnected, so any disconnection counts as a login error.
         Ok(error.filter(|error| {
-            Reason::ReplicaDisconnected.is_in(error) || AUTH_ERRORS.iter().any(|text| error.to_lowercase().contains(text))
+            regent_core::Reasons::parse(error).has(Reason::ReplicaDisconnected)
+                || AUTH_ERRORS.iter().any(|text| error.to_lowercase().contains(text))
         }))
     }
 

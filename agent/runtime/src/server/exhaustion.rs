@@ -135,7 +135,7 @@ fn spares_server(resource: Resource, lacking_for: Duration) -> bool {
 fn describe(resource: Resource, holders: &[String]) -> String {
     let holders = if holders.is_empty() { String::new() } else { format!(", above all {}", holders.join(", ")) };
     let message = format!("clients have used up the server's {}{holders}", resource.as_str());
-    Reason::ResourceExhausted.tag(message.replace(char::is_control, " "))
+    Reason::ResourceExhausted.tag(Reason::escape(&message).replace(char::is_control, " "))
 }
 
 #[cfg(test)]

@@ -72,7 +72,8 @@ impl Prober {
         crate::task::spawn(self.clone().probe_connect_or_write(ProbeKind::Write));
         crate::task::spawn(self.clone().probe_disk());
         crate::task::spawn(self.clone().check_databases());
-        crate::task::spawn(self.clone().purge_binlogs());
+        crate::task::spawn(self.clone().purge_logs());
+        crate::task::spawn(self.clone().watch_log_readers());
         crate::task::spawn(self.clone().maintain_log_retention());
         crate::task::spawn(self.clone().apply_client_rules());
         crate::task::spawn(self.clone().poll_counters());
@@ -291,7 +292,7 @@ impl Prober {
         }
     }
 
-    async fn measure_volume(&self) {
+    pub(crate) async fn measure_volume(&self) {
         let Some(host) = self.shared.host.get() else { return };
         if let Ok(RpcReply::Probed { free_bytes, size_bytes, .. }) = host.call_supervisor(Rpc::ProbeDisk, PROBE_PERIOD).await {
             self.shared.volume.send_replace(Some(VolumeView { size_bytes, free_bytes }));
@@ -311,6 +312,10 @@ impl Prober {
                     self.shared.downgrade_warning.send_replace(None);
                     self.shared.conditions.record(Source::DatabaseCheck, result.as_ref().err());
                 }
+            }
+            // Only the primary reports them, because that is where users correct them.
+            if !self.shared.serving.load(Ordering::Relaxed) {
+                continue;
             }
             match self.engine.schema_hazards(DB_CHECK_TIMEOUT).await {
                 Ok(hazards) => drop(self.shared.schema_hazards.send_replace(hazards)),

@@ -26,6 +26,13 @@ pub(super) fn has_changed(before: CacheUsage, now: CacheUsage) -> bool {
     now.loaded_bytes.abs_diff(before.loaded_bytes) >= now.size_bytes / 100
 }
 
+/// How much has entered the cache since it had taken in `loaded_bytes`. 0 if that is less than a quarter of it.
+pub(super) fn turnover(loaded_bytes: u64, now: CacheUsage) -> u64 {
+    Some(now.loaded_bytes.saturating_sub(loaded_bytes))
+        .filter(|bytes| *bytes >= LOADED_BYTES_MIN.max(now.size_bytes / 4))
+        .unwrap_or(0)
+}
+
 /// The pause after work that took these times on the primary and on the replica.
 pub(super) fn rest(primary: Duration, replica: Duration) -> Duration {
     (primary * PRIMARY_REST).min(PRIMARY_REST_MAX).max(primary.max(replica) * REPLICA_REST).clamp(INTERVAL_MIN, INTERVAL_MAX)

@@ -70,9 +70,14 @@ async fn run_if_needed(
     let pool_bytes = if has_pool { Some(warmer.usage().await?.size_bytes) } else { None };
     let (second_reads, primary_time, checking_time) = Default::default();
     let mut pass = Pass { shared, primary, warmer, pool_bytes, second_reads, primary_time, checking_time };
-    pass.run(list.parts).await?;
+    let planned = pass.run(list.parts).await?;
     *last_list = (shared.warming.state.borrow().status.missed_bytes == 0).then(|| (list.id, Instant::now()));
-    shared.warming.update(|status| status.completed_at_ms = Some(regent_node::clock::wall_ms()));
+    shared.warming.update(|status| {
+        (status.completed_at_ms, status.listed_at_bytes) =
+            (Some(regent_node::clock::wall_ms()), Some(list.loaded_bytes.unwrap_or(0)));
+        // The cached pages include some that hold no rows.
+        status.omitted_bytes = Some(list.bytes.saturating_sub(planned)).filter(|bytes| *bytes > list.bytes / 4).unwrap_or(0);
+    });
     Ok(pace::rest(pass.primary_time, pass.checking_time))
 }
 
@@ -84,7 +89,8 @@ async fn ask<T: DeserializeOwned>(shared: &Arc<Shared>, primary: MemberId, query
 }
 
 impl Pass<'_> {
-    async fn run(&mut self, parts: usize) -> anyhow::Result<()> {
+    /// Returns how much of the primary's cache it has covered.
+    async fn run(&mut self, parts: usize) -> anyhow::Result<u64> {
         let mut bytes = 0;
         for number in 0..parts {
             let (part, took): (Option<Part>, Duration) = ask(self.shared, self.primary, Query::Part(number)).await?;
@@ -99,7 +105,7 @@ impl Pass<'_> {
                 self.load(load).await?;
             }
         }
-        self.read_again(0).await
+        self.read_again(0).await.map(|()| bytes)
     }
 
     async fn load(&mut self, load: Load) -> anyhow::Result<()> {

@@ -47,6 +47,8 @@ pub(crate) enum Query {
     Begin { is_demanded: bool },
     /// The reply is the optional part, and the time that it cost.
     Part(usize),
+    /// The reply is how much has entered the cache since it had `loaded_bytes`, if that is a good part of it.
+    Turnover { loaded_bytes: u64 },
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -54,6 +56,12 @@ pub(super) struct Summary {
     pub(super) id: u64,
     pub(super) parts: usize,
     pub(super) skipped: Vec<String>,
+    /// See [`HotSet::bytes`].
+    #[serde(default)]
+    pub(super) bytes: u64,
+    /// How much had entered the primary's cache when it was listed.
+    #[serde(default)]
+    pub(super) loaded_bytes: Option<u64>,
 }
 
 impl Source {
@@ -70,26 +78,36 @@ pub(crate) async fn answer(shared: &Arc<Shared>, from: MemberId, query: Query) -
     ensure!(shared.serving.load(Relaxed), "this member is not the primary");
     let (runtime, shared) = (&shared.warming.runtime, Arc::clone(shared));
     let work = async move {
-        let mut lists = shared.warming.source.0.lock().await;
+        let lists = || shared.warming.source.0.lock();
         Ok(match query {
-            Query::Begin { is_demanded } => json!(lists.begin(&shared, from, is_demanded).await?),
-            Query::Part(number) => json!(lists.part(&shared, from, number).await?),
+            Query::Begin { is_demanded } => json!(lists().await.begin(&shared, from, is_demanded).await?),
+            Query::Part(number) => json!(lists().await.part(&shared, from, number).await?),
+            Query::Turnover { loaded_bytes } => json!(pace::turnover(loaded_bytes, warmer(&shared)?.usage().await?)),
         })
     };
     runtime.spawn(timeout(TIMEOUT, work)).await?.context("the primary could not list its cache in time")?
+}
+
+fn warmer(shared: &Shared) -> anyhow::Result<Box<dyn CacheWarmer>> {
+    shared.operations.engine.as_ref().and_then(|engine| engine.cache_warmer()).context("this member has no cache")
 }
 
 impl Lists {
     async fn begin(&mut self, shared: &Shared, replica: MemberId, is_demanded: bool) -> anyhow::Result<Summary> {
         let age_max = |list: &List| if is_demanded { DEMANDED_AGE_MAX } else { pace::rest(list.took, Duration::ZERO) };
         if self.newest.as_ref().is_none_or(|list| list.made_at.elapsed() > age_max(list)) {
-            let warmer = shared.operations.engine.as_ref().and_then(|engine| engine.cache_warmer());
-            self.refresh(shared, warmer.context("this member has no cache")?.as_ref(), is_demanded).await?;
+            self.refresh(shared, warmer(shared)?.as_ref(), is_demanded).await?;
         }
         let Some(list) = &self.newest else { return Ok(Summary::default()) };
         self.in_use.insert(replica, Arc::clone(list));
         let skipped = list.hot_set.skipped().iter().take(SKIPPED_LISTED_MAX).cloned().collect();
-        Ok(Summary { id: list.id, parts: list.hot_set.part_count(), skipped })
+        Ok(Summary {
+            id: list.id,
+            parts: list.hot_set.part_count(),
+            skipped,
+            bytes: list.hot_set.bytes(),
+            loaded_bytes: Some(list.usage.loaded_bytes),
+        })
     }
 
     async fn refresh(&mut self, shared: &Shared, warmer: &dyn CacheWarmer, is_demanded: bool) -> anyhow::Result<()> {

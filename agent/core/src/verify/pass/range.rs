@@ -66,6 +66,10 @@ pub(super) enum Comparison {
 }
 
 impl Range {
+    pub(super) fn is_new(&self) -> bool {
+        self.primary_read.is_none()
+    }
+
     pub(super) fn next_step(&self, table: &Table, cursor: &PassCursor, hot_end: Option<&Key>, max_rows: u64) -> PassStep {
         let chunk_to = |until| TableChunk::new(table, cursor.after.as_ref(), until);
         let Some(primary) = &self.primary_read else {

@@ -154,19 +154,15 @@ pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
     } else {
         ok(own.role.as_str())
     };
-    let warnings = own.warnings.iter().filter(|text| !is_reported_elsewhere(facts, own, text));
+    let warnings = own.typed_warnings().filter(|warning| !is_reported_elsewhere(facts, own, *warning)).map(|(_, text)| text);
     Ok([verdict].into_iter().chain(warnings.map(|text| warning(text, remedy_for(text, REMEDY_SEE_DOCS)))).collect())
 }
 
-/// Whether another check already reports `warning`. Matches the text if it has no reason code; a mismatch only shows the
-/// warning twice.
-fn is_reported_elsewhere(facts: &Facts, member: &MemberView, warning: &str) -> bool {
+/// Whether another check already reports `warning`.
+fn is_reported_elsewhere(facts: &Facts, member: &MemberView, (reasons, warning): (regent_core::Reasons, &String)) -> bool {
     let engine = facts.cluster.as_ref().and_then(|view| view.engine);
-    [&member.name, &member.id.to_string()]
-        .iter()
-        .any(|name| warning.starts_with(&format!("the certificate of {name}, or its CA")))
-        || [Reason::FencingNotReady, Reason::FenceDeviceFailed].iter().any(|reason| reason.is_in(warning))
-        || engine.is_some_and(|engine| versions::check_version(engine, &member.version).message == warning)
+    reasons.has_any(&[Reason::CertificateExpiring, Reason::FencingNotReady, Reason::FenceDeviceFailed])
+        || engine.is_some_and(|engine| versions::check_version(engine, &member.version).message == *warning)
 }
 
 /// Whether the Raft leader gets reports from `member`, and the member does not report a missing leader.

@@ -8,9 +8,9 @@ use crate::mysql_family::session::{Call, Row, Session, identifier, literal};
 use crate::warming::STEP_TIMEOUT;
 
 const MYSQL_SPACES: &str = "SELECT space, name, path FROM information_schema.innodb_tablespaces_brief";
-const MARIADB_SPACES: &str = "SELECT space, CONCAT(name, '.ibd') AS path, \
-    CONVERT(CAST(REPLACE(REPLACE(name, '/', '@002f'), '#', '@0023') AS BINARY) USING filename) AS name \
-    FROM information_schema.innodb_sys_tables";
+/// Decodes the name of a table in `innodb_sys_tables`.
+pub(crate) const MARIADB_TABLE_NAME: &str =
+    "CONVERT(CAST(REPLACE(REPLACE(name, '/', '@002f'), '#', '@0023') AS BINARY) USING filename)";
 /// MySQL lists no indexes of partitions. It creates the clustered index's root on this page.
 const FIRST_ROOT: u32 = 4;
 
@@ -35,7 +35,10 @@ struct Root<'a> {
 pub(super) async fn indexes(session: &mut Session, kind: EngineKind, spaces: &[u32]) -> Result<Vec<Index>, EngineError> {
     let call = Call::new("list the cached indexes", STEP_TIMEOUT);
     let ids = spaces.iter().fold("NULL".to_owned(), |ids, space| ids + &format!(", {space}"));
-    let (tables, sys) = if kind == EngineKind::Mariadb { (MARIADB_SPACES, "sys_") } else { (MYSQL_SPACES, "") };
+    let mariadb_spaces = format!(
+        "SELECT space, CONCAT(name, '.ibd') AS path, {MARIADB_TABLE_NAME} AS name FROM information_schema.innodb_sys_tables"
+    );
+    let (tables, sys) = if kind == EngineKind::Mariadb { (mariadb_spaces.as_str(), "sys_") } else { (MYSQL_SPACES, "") };
     let tables = session.rows(&call, &format!("{tables} WHERE space_type = 'Single' AND space IN ({ids})")).await?;
     let roots = format!("SELECT space, name, page_no, type FROM information_schema.innodb_{sys}indexes WHERE space IN ({ids})");
     let roots = session.rows(&call, &roots).await?;
@@ -52,6 +55,18 @@ pub(super) async fn indexes(session: &mut Session, kind: EngineKind, spaces: &[u
         indexes.extend(indexes_of(session, table, &own).await?);
     }
     Ok(indexes)
+}
+
+/// Those of `spaces` that hold a user's table, whether or not it can be warmed.
+pub(super) async fn user_spaces(session: &mut Session, kind: EngineKind, spaces: &[u32]) -> Result<Vec<u32>, EngineError> {
+    let ids = spaces.iter().fold("NULL".to_owned(), |ids, space| ids + &format!(", {space}"));
+    let sys = if kind == EngineKind::Mariadb { "sys_" } else { "" };
+    let sql = format!(
+        "SELECT DISTINCT space FROM information_schema.innodb_{sys}tables WHERE space IN ({ids}) AND name LIKE '%/%' \
+         AND SUBSTRING_INDEX(name, '/', 1) NOT IN ('mysql', 'sys', 'regent')"
+    );
+    let rows = session.rows(&Call::new("list the cached tablespaces", STEP_TIMEOUT), &sql).await?;
+    Ok(rows.iter().filter_map(|row| row.text("space").parse().ok()).collect())
 }
 
 async fn indexes_of(session: &mut Session, space: &Row, roots: &[Root<'_>]) -> Result<Vec<Index>, EngineError> {
@@ -97,7 +112,7 @@ fn aggregate(rows: &[Row], root: &Root<'_>) -> String {
 }
 
 /// Splits `database/table#p#partition#sp#subpartition`.
-fn split_name(name: &str) -> Option<(&str, &str, Option<&str>)> {
+pub(crate) fn split_name(name: &str) -> Option<(&str, &str, Option<&str>)> {
     let (database, rest) = name.split_once('/')?;
     Some(match rest.to_ascii_lowercase().rfind("#p#") {
         Some(end) => (database, &rest[..end], rest.rsplit('#').next()),

@@ -16,13 +16,14 @@ use crate::warming::{HotSet, LOAD_BYTES, Load, Part, batches, read_data};
 /// Bounds the agent's memory. This many branches span at least 100 GiB.
 const BRANCHES_MAX: usize = 30_000;
 /// A table with fewer cached pages is not worth a report.
-const REPORTED_PAGES_MIN: u32 = 256;
+pub(super) const REPORTED_PAGES_MIN: u32 = 256;
 
 pub(super) struct Branches {
     cached: CachedPages,
     /// The cached pages directly above the leaves.
     branches: Vec<Subtree>,
     skipped: Vec<String>,
+    bytes: u64,
 }
 
 struct Subtree {
@@ -56,12 +57,13 @@ impl Subtree {
 }
 
 impl Branches {
-    pub(super) async fn find(host: &dyn Host, cached: CachedPages, indexes: Vec<Index>) -> Self {
+    pub(super) async fn find(host: &dyn Host, cached: CachedPages, indexes: Vec<Index>, user_spaces: &[u32]) -> Self {
+        let bytes = user_spaces.iter().map(|space| u64::from(cached.count_in(*space)) * cached.page_size).sum();
         let roots = indexes.into_iter().filter(|index| cached.contains(index.space, index.root));
         let mut pending: Vec<_> = roots
             .map(|index| Subtree { page: index.root, index: Arc::new(index), expected: None, start: None, end: None })
             .collect();
-        let mut found = Self { cached, branches: Vec::new(), skipped: Vec::new() };
+        let mut found = Self { cached, branches: Vec::new(), skipped: Vec::new(), bytes };
         while found.branches.len() < BRANCHES_MAX
             && let Some(subtree) = pending.pop()
         {
@@ -146,6 +148,10 @@ impl HotSet for Branches {
         // Conditions repeat if the keys differ only in columns that cannot be compared.
         scans.dedup_by(|left, right| left.sql == right.sql);
         Some(Part::Scans(batches(scans)))
+    }
+
+    fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     fn skipped(&self) -> &[String] {

@@ -40,9 +40,16 @@ impl CachedPages {
         self.extents.range((space, 0)..=(space, u32::MAX)).map(|(_, bits)| bits.count_ones()).sum()
     }
 
-    pub(super) fn largest_spaces(&self) -> Vec<u32> {
+    /// The tablespaces that have at least this many cached pages.
+    pub(super) fn spaces_with(&self, pages: u32) -> Vec<u32> {
         let mut spaces: Vec<u32> = self.extents.keys().map(|(space, _)| *space).collect();
         spaces.dedup();
+        spaces.retain(|space| self.count_in(*space) >= pages);
+        spaces
+    }
+
+    pub(super) fn largest_spaces(&self) -> Vec<u32> {
+        let mut spaces = self.spaces_with(1);
         spaces.sort_by_cached_key(|space| Reverse(self.count_in(*space)));
         spaces.truncate(SPACES_MAX);
         spaces

@@ -16,7 +16,7 @@ pub(super) async fn refresh_primary(shared: &Shared, mut view: ClusterView) -> C
     let id = view.primary.filter(|id| *id != shared.me);
     if let Some(primary) = view.members.iter_mut().find(|member| Some(member.id) == id)
         && primary.write_obstacle.is_some()
-        && !Reason::MemberUnreachable.is_in(&primary.why_not)
+        && !primary.problems().has(Reason::MemberUnreachable)
         && let Ok(PeerReply::Member(fresh)) = shared.consensus().call(primary.id, PeerRequest::MemberStatus, TIMEOUT).await
     {
         (primary.write_obstacle, primary.writable) = (fresh.write_obstacle, fresh.writable);

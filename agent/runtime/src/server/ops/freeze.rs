@@ -12,6 +12,8 @@ use tokio_util::sync::CancellationToken;
 use super::Executor;
 use crate::server::reachability;
 
+const SKIP_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Whether waiting would not make the server eligible.
 fn is_stuck(frozen: &Result<FrozenState, EngineError>) -> bool {
     frozen.as_ref().map_or(true, |frozen| matches!(frozen.unfit, Some(Ineligible::For(_))))
@@ -20,6 +22,7 @@ fn is_stuck(frozen: &Result<FrozenState, EngineError>) -> bool {
 impl Executor {
     /// `target` is the old primary's final position, which only a switchover has.
     pub(super) async fn stop_replication(&self, target: Option<&Position>) -> Result<OpOutcome, EngineError> {
+        self.skip_if_requested().await;
         let (frozen, unreachable) = tokio::join!(self.stop_receiving(target), self.reachability_problem(target.is_some()));
         // A forced failover promotes this server without what it cannot apply, so the new epoch must begin before that.
         let frozen = match if is_stuck(&frozen) { self.failed_applier().await? } else { None } {
@@ -28,10 +31,40 @@ impl Executor {
                 let reason = format!("{error}; a forced promotion saves its relay logs beside the data directory, unapplied");
                 FrozenState { unfit: Some(Ineligible::For(reason)), ..applied }
             }
-            None => frozen?,
+            None => self.with_failed_transaction(frozen?).await,
         };
         let unfit = unreachable.map(Ineligible::For).or(frozen.unfit);
         Ok(OpOutcome::Held { position: frozen.position, origin: frozen.origin, system_id: String::new(), unfit })
+    }
+
+    /// Adds the operator's way out to the reason why a replica cannot be promoted.
+    async fn with_failed_transaction(&self, frozen: FrozenState) -> FrozenState {
+        let (Some(Ineligible::For(reason)), Some(binlog)) = (&frozen.unfit, self.engine.binlog_replication()) else {
+            return frozen;
+        };
+        let Ok(Some(failed)) = binlog.failed_transaction(self.timeout()).await else { return frozen };
+        let reason = format!(
+            "{reason}; `regentctl skip-transaction {} {}` passes over it",
+            self.shared.name_of(self.shared.me),
+            failed.id
+        );
+        FrozenState { unfit: Some(Ineligible::For(reason)), ..frozen }
+    }
+
+    async fn skip_if_requested(&self) {
+        let (Some(request), Some(binlog)) = (self.shared.skip_request.send_replace(None), self.engine.binlog_replication())
+        else {
+            return;
+        };
+        let skip = async {
+            let relay_logs = self.save_relay_logs(self.timeout()).await?;
+            // Without the transaction, these data are good only for a forced promotion, which cancels the reclone.
+            self.shared.request_reclone().await;
+            binlog.skip_failed_transaction(&request.transaction, SKIP_TIMEOUT).await?;
+            tracing::warn!(transaction = request.transaction, relay_logs, "Skipped a transaction on an operator's request");
+            Ok::<_, EngineError>(relay_logs)
+        };
+        let _caller_may_be_gone = request.outcome.try_send(skip.await.map_err(|error| error.to_string()));
     }
 
     /// Stops the receiver. If a MariaDB replica is ineligible for promotion, removes its errant transactions and tries again.

@@ -63,6 +63,7 @@ impl Executor {
             self.shared.record_rejoin("rewind");
             return Ok(());
         }
+        let before = self.shared.status();
         let copied = match &external {
             Some(external) => external.copy(host, &self.database_members()).await?,
             None => false,
@@ -94,6 +95,10 @@ impl Executor {
         }
         self.save_lineage(lineage).await?;
         self.shared.record_reclone();
+        // The first clone of a new member has no cause.
+        if before.0.problems().has(regent_core::Reason::RecloneNeeded) {
+            self.shared.record_incident(crate::server::incidents::Incident::Reclone, &before.0.why_not);
+        }
         tracing::info!("Replaced the data directory with the clone");
         Ok(())
     }

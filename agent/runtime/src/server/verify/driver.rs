@@ -32,6 +32,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// How often an idle driver checks whether this member is a replica.
 const IDLE_POLL: Duration = Duration::from_secs(1);
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+const REBUILDS_INTERVAL: Duration = Duration::from_secs(10);
 /// Time for the replica to reach the position at which the primary read a chunk.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a request to a peer. It covers the network, the peer's query, and its waits for replication or pending commits.
@@ -49,6 +50,11 @@ struct Driver {
     /// The server has restarted since the last pass began, so the data that it reads from disk need a check.
     server_restarted: bool,
     fatal_reads: FatalReads,
+    rebuilds_polled_at: Option<Instant>,
+    /// Rebuilt tables that still need a comparison.
+    rebuilt: Vec<Table>,
+    /// Rebuilt tables that were found to differ since the last full pass ended.
+    rebuilt_differences: Vec<String>,
 }
 
 /// Starts the driver, and enables replies to other members.
@@ -61,8 +67,19 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, state: wa
     }
     let file = ProgressFile::new(&shared.agent_dir);
     let (progress, shared, saved_at) = (file.read(), Arc::clone(shared), Instant::now());
-    let driver =
-        Driver { shared, verifier, state, file, progress, saved_at, server_restarted: true, fatal_reads: FatalReads::default() };
+    let driver = Driver {
+        shared,
+        verifier,
+        state,
+        file,
+        progress,
+        saved_at,
+        server_restarted: true,
+        fatal_reads: FatalReads::default(),
+        rebuilds_polled_at: None,
+        rebuilt: Vec::new(),
+        rebuilt_differences: Vec::new(),
+    };
     crate::task::spawn(driver.run());
 }
 
@@ -71,6 +88,7 @@ impl Driver {
         loop {
             self.reset_if_invalid().await;
             self.server_restarted |= !self.is_server_running();
+            self.check_rebuilt_tables().await;
             self.publish(None, "");
             if !self.is_due() {
                 let _woken = timeout(IDLE_POLL, self.shared.verify.wake.notified()).await;
@@ -142,6 +160,9 @@ impl Driver {
         }
         // Clear `server_restarted` only if this pass starts from the beginning. A resumed pass must be followed by a full one.
         self.server_restarted &= self.progress.cursor.is_some();
+        if self.progress.cursor.is_none() {
+            self.rebuilt_differences.clear();
+        }
         let cursor = self.progress.cursor.take().unwrap_or_default();
         let mut pass = Pass::new(cursor, self.shared.verify.cpu_percent, regent_node::random::number());
         loop {
@@ -155,21 +176,57 @@ impl Driver {
                 self.saved_at = Instant::now();
                 self.file.write(&self.progress).await;
             }
-            let result = match pass.next(clock::now().raw) {
-                PassStep::Pause(time) => {
-                    let _woken = timeout(time.min(IDLE_POLL), self.shared.verify.wake.notified()).await;
-                    continue;
-                }
-                PassStep::Done => break,
-                PassStep::Differs { table, primary, own, others } => {
-                    self.on_difference(&table, &primary, &own, &others).await;
-                    StepResult::Noted
-                }
-                step => self.execute(primary, step).await,
-            };
-            pass.on_result(clock::now().raw, result);
+            if !self.advance(primary, &mut pass).await {
+                break;
+            }
+            if pass.is_between_chunks() {
+                self.check_rebuilt_tables().await;
+            }
         }
         self.finish_pass(&pass).await;
+    }
+
+    /// Takes the pass's next step. Returns whether there was one.
+    async fn advance(&mut self, primary: MemberId, pass: &mut Pass) -> bool {
+        let result = match pass.next(clock::now().raw) {
+            PassStep::Pause(time) => {
+                let _woken = timeout(time.min(IDLE_POLL), self.shared.verify.wake.notified()).await;
+                return true;
+            }
+            PassStep::Done => return false,
+            PassStep::Differs { table, primary, own, others } => {
+                self.on_difference(&table, &primary, &own, &others).await;
+                StepResult::Noted
+            }
+            step => self.execute(primary, step).await,
+        };
+        pass.on_result(clock::now().raw, result);
+        true
+    }
+
+    /// Compares the tables that DDL has rebuilt, ahead of all others.
+    async fn check_rebuilt_tables(&mut self) {
+        let is_due = self.rebuilds_polled_at.is_none_or(|at| at.elapsed() >= REBUILDS_INTERVAL);
+        let Some((primary, epoch)) = self.primary().filter(|_| is_due) else { return };
+        self.rebuilds_polled_at = Some(Instant::now());
+        let found = self.verifier.rebuilt_tables(QUERY_TIMEOUT).await.unwrap_or_default();
+        self.rebuilt.retain(|table| !found.contains(table));
+        self.rebuilt.extend(found);
+        if self.rebuilt.is_empty() {
+            return;
+        }
+        let mut pass = Pass::of_tables(self.rebuilt.clone(), self.shared.verify.cpu_percent, regent_node::random::number());
+        while self.advance(primary, &mut pass).await {
+            self.publish(Some(&pass), "");
+            if self.shared.verify.invalidated.load(Ordering::Relaxed) || self.primary() != Some((primary, epoch)) {
+                return;
+            }
+        }
+        let compared: Vec<String> = self.rebuilt.drain(..).map(|table| table.to_string()).collect();
+        let differs = &pass.cursor().differs;
+        tracing::info!(tables = ?compared, ?differs, "Compared rebuilt tables with the primary");
+        self.rebuilt_differences.retain(|table| !compared.contains(table));
+        self.rebuilt_differences.extend(differs.iter().cloned());
     }
 
     async fn finish_pass(&mut self, pass: &Pass) {
@@ -177,8 +234,10 @@ impl Driver {
         self.progress.cursor = None;
         self.progress.ended_at_ms = Some(now);
         self.progress.unverified.clone_from(&cursor.unproven);
-        self.progress.differences.retain(|known| cursor.differs.contains(&known.table));
-        if cursor.differs.is_empty() {
+        // The pass may have compared such a table before it was rebuilt.
+        let rebuilt = std::mem::take(&mut self.rebuilt_differences);
+        self.progress.differences.retain(|known| cursor.differs.contains(&known.table) || rebuilt.contains(&known.table));
+        if cursor.differs.is_empty() && rebuilt.is_empty() {
             self.progress.verified_at_ms = Some(now);
             (self.progress.recloning, self.progress.recloned) = (false, false);
         }
@@ -213,7 +272,7 @@ impl Driver {
     }
 
     async fn read_own(&mut self, chunk: &TableChunk, position: String) -> StepResult {
-        if self.fatal_reads.is_damaged(&chunk.table, self.shared.crashes.last()) {
+        if self.fatal_reads.is_damaged(&chunk.table, self.shared.incidents.last_crash()) {
             let (seen, digest_version) = (ChunkDigest::Damaged, self.verifier.digest_version());
             return StepResult::Look(ChunkRead {
                 seen,

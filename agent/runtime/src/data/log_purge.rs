@@ -1,0 +1,110 @@
+//! Keeps binlogs and WAL from filling the data volume. The server limits them by age or by a fixed size, so a busy day would
+//! otherwise stop all members at once.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use regent_core::view::VolumeView;
+use regent_core::{EngineKind, Position};
+use regent_engine::{EngineError, Fault};
+use regent_supervisor::protocol::{DataRead, LogPoint, OldLogs, Rpc, RpcReply};
+
+use super::log_readers::Readers;
+use crate::server::probes::Prober;
+use crate::shared::Shared;
+use crate::tick;
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// The pause after a round that could free nothing. The volume is then full of other things, or of logs that are needed.
+const FUTILE_PAUSE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Logs are purged to keep this share of the volume free. A `Database` grows its volumes before that.
+const FREE_PERCENT: u64 = 18;
+/// On a larger volume, this much free space is enough.
+const BINLOG_FREE_MAX: u64 = 32 << 30;
+/// Lower, because `max_wal_size` and `wal_keep_size` bound the WAL.
+const WAL_FREE_MAX: u64 = 2 << 30;
+/// With less free space the volume counts as full. The server may then hang in its own purge.
+const FULL_BELOW: u64 = 32 << 20;
+
+impl Prober {
+    /// Runs until the agent exits.
+    pub(crate) async fn purge_logs(self) {
+        loop {
+            tick::sleep(PERIOD).await;
+            let Some(volume) = *self.shared.volume.borrow() else { continue };
+            if missing_bytes(self.engine.kind(), volume) == 0 {
+                continue;
+            }
+            match self.purge(volume).await.inspect_err(|error| tracing::debug!(%error, "Cannot purge logs")).unwrap_or(0) {
+                0 => tick::sleep(FUTILE_PAUSE).await,
+                freed => {
+                    tracing::info!(mib = freed >> 20, "Purged binlogs or WAL that are not needed, because the volume is filling");
+                    self.measure_volume().await;
+                }
+            }
+        }
+    }
+
+    /// Returns the bytes that it has freed.
+    async fn purge(&self, volume: VolumeView) -> Result<u64, EngineError> {
+        let (missing, is_full) = (missing_bytes(self.engine.kind(), volume), volume.free_bytes < FULL_BELOW);
+        let is_usable = self.shared.server_up.load(Ordering::Relaxed) && !is_full;
+        if let Some(wal) = self.engine.wal_retention().filter(|_| is_usable) {
+            wal.checkpoint_beyond(volume.free_bytes.max(FULL_BELOW), TIMEOUT).await?;
+        }
+        let Some(readers) = Readers::gather(&self.shared).await else { return Ok(0) };
+        let is_spare = |end: &Position| readers.have(end);
+        if let Some(binlog) = self.engine.binlog_replication().filter(|_| is_usable) {
+            return binlog.purge_binlogs(missing, &is_spare, TIMEOUT).await;
+        }
+        let logs = old_logs(&self.shared).await?;
+        let freed = self.remove_files(&logs, missing, is_spare).await?;
+        // Another user of the volume, such as a temporary table, must not cost a consumer its place.
+        if freed > 0 || !is_full || logs.total_bytes < volume.size_bytes / 3 {
+            return Ok(freed);
+        }
+        let freed = self.remove_files(&logs, missing, |end| readers.members_and_archive_have(end)).await?;
+        if freed > 0 {
+            tracing::error!("The volume is full, so logs were purged that a CDC consumer or a standby has not read");
+        }
+        Ok(freed)
+    }
+
+    async fn remove_files(&self, logs: &OldLogs, bytes: u64, is_spare: impl Fn(&Position) -> bool) -> Result<u64, EngineError> {
+        let (mut freed, mut last) = (0, None);
+        for file in &logs.files {
+            if freed >= bytes || !position_of(self.engine.kind(), &file.end).is_some_and(|end| is_spare(&end)) {
+                break;
+            }
+            (freed, last) = (freed + file.bytes, Some(file.name.clone()));
+        }
+        let Some(last) = last else { return Ok(0) };
+        self.shared.host().call_supervisor(Rpc::ReadData(DataRead::RemoveOldLogs { last }), TIMEOUT).await.map(|_| freed)
+    }
+}
+
+pub(super) async fn old_logs(shared: &Shared) -> Result<OldLogs, EngineError> {
+    let (host, failed) = (shared.host(), |detail: String| EngineError::new("list the old logs", Fault::Refused, detail));
+    // An older supervisor answers an unknown request by closing the connection that renews the lease.
+    if !matches!(host.call_supervisor(Rpc::hello(), TIMEOUT).await?, RpcReply::Hello(hello) if hello.removes_old_logs()) {
+        return Err(failed("the supervisor is older than 0.12".to_owned()));
+    }
+    match host.call_supervisor(Rpc::ReadData(DataRead::OldLogs), TIMEOUT).await? {
+        RpcReply::Said { words } => serde_json::from_str(&words).map_err(|error| failed(error.to_string())),
+        other => Err(failed(format!("unexpected reply {other:?}"))),
+    }
+}
+
+pub(super) fn position_of(engine: EngineKind, point: &LogPoint) -> Option<Position> {
+    match point {
+        LogPoint::Lsn(lsn) => Some(super::log_readers::at_lsn(*lsn)),
+        LogPoint::BinlogHead(head) => regent_archive::binlog_start(engine, &hex::decode(head).ok()?),
+        _ => None,
+    }
+}
+
+fn missing_bytes(engine: EngineKind, volume: VolumeView) -> u64 {
+    let enough = if engine == EngineKind::Postgres { WAL_FREE_MAX } else { BINLOG_FREE_MAX };
+    (volume.size_bytes / 100 * FREE_PERCENT).min(enough).saturating_sub(volume.free_bytes)
+}

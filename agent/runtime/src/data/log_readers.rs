@@ -1,0 +1,204 @@
+//! Finds out how far the members, the archive and outside consumers have read the binlog or WAL.
+//!
+//! A server knows a consumer without a slot only while it is connected. So each agent remembers those that it has seen, and tells
+//! the other members, whose logs the consumer needs after a failover.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use regent_core::position::{Lsn, WalPosition};
+use regent_core::{EngineKind, MemberId, Position};
+use regent_engine::config::replication_account;
+use regent_node::clock;
+use regent_node::state::configuration::{read_json, write_json};
+use serde::{Deserialize, Serialize};
+
+use super::log_purge::{old_logs, position_of};
+use super::log_retention::{is_archiving, reaches, read_archive_progress};
+use crate::operations::peer::{self, Request};
+use crate::server::probes::Prober;
+use crate::shared::Shared;
+use crate::tick;
+
+const FILE: &str = "consumers.json";
+const PERIOD: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// A consumer that is away for longer is forgotten. That is the default expiry of binlogs.
+const REMEMBER_MS: u64 = 24 * 3600 * 1000;
+/// PostgreSQL's clients choose their own names.
+const CONSUMERS_MAX: usize = 100;
+
+/// By account, or on PostgreSQL by `application_name`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Consumers(BTreeMap<String, Sighting>);
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Sighting {
+    /// `None` until it is known, so that the consumer counts as needing everything.
+    position: Option<Position>,
+    at_ms: u64,
+}
+
+/// One member's answer to [`Request::LogProgress`].
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    held: Option<Position>,
+    consumers: Consumers,
+}
+
+/// The positions of all that may still read this member's logs.
+pub(super) struct Readers {
+    members_and_archive: Vec<Position>,
+    consumers: Consumers,
+}
+
+impl Readers {
+    /// `None` if the position of a member or of the archive is unknown.
+    pub(super) async fn gather(shared: &Arc<Shared>) -> Option<Self> {
+        let state = shared.state();
+        let others: Vec<MemberId> =
+            state.databases().map(|(id, _)| id).filter(|id| *id != shared.me && !id.is_source()).collect();
+        let answers = join_all(others.iter().map(|id| peer::call::<Progress>(shared, *id, Request::LogProgress, TIMEOUT))).await;
+        let mut readers = Self { members_and_archive: Vec::new(), consumers: Consumers::load(shared).await };
+        for (id, Progress { held, consumers }) in others.into_iter().zip(answers.into_iter().map(Result::unwrap_or_default)) {
+            readers.members_and_archive.push(if let Some(held) = held { held } else { last_reported(shared, id).await? });
+            readers.consumers.merge(consumers);
+        }
+        if is_archiving(shared).await {
+            readers.members_and_archive.push(read_archive_progress(shared).await?.position);
+        }
+        Some(readers)
+    }
+
+    /// Whether none of them needs the log up to `end`.
+    pub(super) fn have(&self, end: &Position) -> bool {
+        let has = |seen: &Sighting| seen.position.as_ref().is_some_and(|position| reaches(position, end));
+        self.members_and_archive_have(end) && self.consumers.0.values().all(has)
+    }
+
+    pub(super) fn members_and_archive_have(&self, end: &Position) -> bool {
+        self.members_and_archive.iter().all(|position| reaches(position, end))
+    }
+}
+
+/// Answers another member. While the server is down, its files tell what it holds at least.
+pub(crate) async fn own_progress(shared: &Shared) -> Progress {
+    let in_files = async || position_of(shared.state().engine()?, &old_logs(shared).await.ok()?.held?);
+    let held = if let Some(held) = own_position(shared) { Some(held) } else { in_files().await };
+    Progress { held, consumers: Consumers::load(shared).await }
+}
+
+fn own_position(shared: &Shared) -> Option<Position> {
+    let held = || shared.status().0.held.clone();
+    shared.server_up.load(Ordering::Relaxed).then(held)?
+}
+
+/// The position in the last report that the Raft leader has of a member whose agent is away or older.
+async fn last_reported(shared: &Shared, id: MemberId) -> Option<Position> {
+    let leader = shared.consensus().leadership().borrow().leader?;
+    let view = match leader == shared.me {
+        true => shared.status().1.clone(),
+        false => shared.leader_view(leader, TIMEOUT, Some).await?,
+    };
+    let member = view.members.into_iter().find(|member| member.id == id)?;
+    match view.engine? {
+        EngineKind::Mysql => member.position?.parse().ok().map(Position::Mysql),
+        EngineKind::Mariadb => member.position?.parse().ok().map(Position::Mariadb),
+        EngineKind::Postgres => member.position_amount.map(at_lsn),
+    }
+}
+
+pub(super) fn at_lsn(lsn: u64) -> Position {
+    Position::Postgres(WalPosition { lsn: Lsn(lsn), ..WalPosition::default() })
+}
+
+impl Prober {
+    /// Runs until the agent exits.
+    pub(crate) async fn watch_log_readers(self) {
+        let mut consumers = Consumers::load(&self.shared).await;
+        loop {
+            tick::sleep(PERIOD).await;
+            let Some(own) = own_position(&self.shared) else { continue };
+            let Ok(mut readers) = self.engine.log_readers(&own, TIMEOUT).await else { continue };
+            let members: Vec<String> = self.shared.state().members.keys().map(|id| replication_account(*id)).collect();
+            readers.retain(|(name, _)| members.iter().all(|member| member != name.trim_end_matches("_async")));
+            if !readers.is_empty() {
+                consumers.record(readers, clock::wall_ms());
+                let (path, consumers) = (self.shared.agent_dir.join(FILE), consumers.clone());
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write_json(&path, &consumers)).await {
+                    tracing::debug!(%error, "Cannot record the positions of the CDC consumers");
+                }
+            }
+        }
+    }
+}
+
+impl Consumers {
+    async fn load(shared: &Shared) -> Self {
+        let path = shared.agent_dir.join(FILE);
+        let stored = tokio::task::spawn_blocking(move || read_json(&path).ok().flatten()).await;
+        let mut consumers: Self = stored.ok().flatten().unwrap_or_default();
+        consumers.forget_old(clock::wall_ms());
+        consumers
+    }
+
+    /// Several readers may share a name. The one that is furthest behind counts.
+    fn record(&mut self, mut readers: Vec<(String, Option<Position>)>, at_ms: u64) {
+        self.forget_old(at_ms);
+        readers.sort_by_key(|(name, position)| (name.clone(), position.as_ref().map(Position::amount)));
+        readers.dedup_by(|(name, _), (earlier, _)| name == earlier);
+        for (name, position) in readers {
+            let known = self.0.remove(&name).and_then(|seen| seen.position);
+            if self.0.len() < CONSUMERS_MAX {
+                self.0.insert(name, Sighting { position: position.or(known), at_ms });
+            }
+        }
+    }
+
+    /// A consumer that has moved to another member is where that one last saw it.
+    fn merge(&mut self, other: Self) {
+        for (name, seen) in other.0 {
+            let (older, newer) = match self.0.remove(&name) {
+                Some(own) if own.at_ms > seen.at_ms => (Some(seen), own),
+                own => (own, seen),
+            };
+            self.0.insert(name, Sighting { position: newer.position.or_else(|| older?.position), ..newer });
+        }
+    }
+
+    fn forget_old(&mut self, now_ms: u64) {
+        self.0.retain(|_, seen| now_ms.saturating_sub(seen.at_ms) < REMEMBER_MS);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seen(consumers: &mut Consumers, positions: &[Option<u64>], at_ms: u64) {
+        consumers.record(positions.iter().map(|lsn| ("cdc".to_owned(), lsn.map(at_lsn))).collect(), at_ms);
+    }
+
+    fn spare_up_to(consumers: &Consumers) -> Option<u64> {
+        let readers = Readers { members_and_archive: vec![at_lsn(90)], consumers: consumers.clone() };
+        (0..100).rfind(|lsn| readers.have(&at_lsn(*lsn)))
+    }
+
+    #[test]
+    fn consumer_keeps_its_logs_from_where_it_was_last_known_to_be() {
+        let (mut here, mut there) = (Consumers::default(), Consumers::default());
+        seen(&mut here, &[None], 1);
+        assert_eq!(spare_up_to(&here), None);
+        seen(&mut here, &[Some(30), Some(20)], 2);
+        seen(&mut here, &[Some(40), None], 3);
+        assert_eq!(spare_up_to(&here), Some(20));
+        seen(&mut there, &[Some(50)], 4);
+        here.merge(there);
+        assert_eq!(spare_up_to(&here), Some(50));
+        here.forget_old(4 + REMEMBER_MS);
+        assert_eq!(spare_up_to(&here), Some(90));
+    }
+}
