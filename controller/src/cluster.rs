@@ -20,6 +20,7 @@ pub mod members;
 pub mod objects;
 pub mod ownership;
 mod platform;
+pub(crate) mod poller;
 pub(crate) mod preflight;
 pub mod queue;
 pub mod reconciler;

@@ -29,7 +29,7 @@ use crate::client::{ApiError, call};
 use crate::events::Note;
 use crate::names;
 
-/// The requeue delay when nothing is pending. Polling is needed because no event reports that a replica has stopped streaming.
+/// The requeue delay when nothing is pending.
 const IDLE_REQUEUE: Duration = Duration::from_secs(15);
 /// The requeue delay while a member must be removed, a pod's role is uncertain, or a deleted pod still runs the primary.
 const FAST_REQUEUE: Duration = Duration::from_secs(2);
@@ -76,6 +76,13 @@ impl Reconciler {
             self.record_epoch(blueprint, service, newer(slice_epoch, routing::service_epoch(service))).await?;
         }
         let pods = self.pods(blueprint).await?;
+        let addresses = pods.iter().filter_map(|pod| Some((pod.name_any(), pod_ip(pod)?))).collect();
+        self.poller.follow(
+            (blueprint.namespace.clone(), blueprint.owner.name.clone()),
+            addresses,
+            self.agent_port,
+            trust.clone(),
+        );
         let view = self.fetch_view(&pods, &trust, selector_pod.or_else(|| slice_pod.map(|(name, _)| name))).await;
         // A selector has no UID and may match a recreated pod, so confirm with the agents that the pod is the primary.
         let is_primary = |name: &str| view.as_ref().is_none_or(|view| view.is_primary(name));

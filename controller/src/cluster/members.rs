@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 pub use crate::compat::cluster_members::*;
 use regent_core::Reason;
-use regent_core::health::Health;
+use regent_core::health::{Answer, Health};
 use regent_core::message::{self, ServerStatus};
 use regent_core::serving::Serving;
 use regent_core::view::{ClusterView, VolumeView};
@@ -136,9 +136,13 @@ impl Member {
         self.state == STREAMING
     }
 
+    pub(crate) fn problems(&self) -> regent_core::Reasons {
+        regent_core::Reasons::parse(&self.why_not)
+    }
+
     /// Whether it is a voter and reachable.
     pub(crate) fn is_reachable_voter(&self) -> bool {
-        self.standing.is_empty() && !Reason::MemberUnreachable.is_in(&self.why_not)
+        self.standing.is_empty() && !self.problems().has(Reason::MemberUnreachable)
     }
 
     /// The ordinal of its pod in the StatefulSet `set`.
@@ -157,8 +161,9 @@ impl View {
             let state = match Health::of(reported, &cluster) {
                 _ if reported.role != message::Role::Replica || reported.server != ServerStatus::Running => continue,
                 health if !health.reachable.is_yes() => UNREACHABLE,
-                health if health.has_all_data.is_yes() => STREAMING,
-                health if health.readable.is_yes() => READABLE,
+                // Commits have one copy until it is back in the sync set, so no other pod may be stopped yet.
+                health if health.has_all_data.is_yes() && health.promotable != Answer::No(Reason::NotInSyncSet) => STREAMING,
+                health if health.readable.known() != Some(false) => READABLE,
                 _ => STALE,
             };
             state.clone_into(&mut member.state);
@@ -169,7 +174,7 @@ impl View {
     /// Replaces the stale `streaming` state of unreachable replicas. Agents keep reporting a member's last known state.
     #[must_use]
     pub fn mark_unreachable(mut self) -> Self {
-        let is_stale = |member: &&mut Member| member.is_current_replica() && Reason::MemberUnreachable.is_in(&member.why_not);
+        let is_stale = |member: &&mut Member| member.is_current_replica() && member.problems().has(Reason::MemberUnreachable);
         for member in self.members.iter_mut().filter(is_stale) {
             UNREACHABLE.clone_into(&mut member.state);
         }

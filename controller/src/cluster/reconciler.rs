@@ -43,6 +43,7 @@ pub struct Reconciler {
     reported_events: Mutex<HashMap<(Key, Depth), Vec<Note>>>,
     pub(super) grace_periods: GracePeriods,
     platform: Platform,
+    pub(super) poller: Arc<super::poller::Poller>,
 }
 
 /// A failed reconcile. It is retried.
@@ -65,7 +66,7 @@ impl Reconciler {
     #[must_use]
     pub fn new(client: Client, events: Events, metrics: Arc<Metrics>, tokens: Tokens, agent_port: u16) -> Self {
         let (reported_events, grace_periods, platform) = (Mutex::default(), GracePeriods::default(), Platform::default());
-        Self { client, metrics, tokens, agent_port, events, reported_events, grace_periods, platform }
+        Self { client, metrics, tokens, agent_port, events, reported_events, grace_periods, platform, poller: Arc::default() }
     }
 
     /// Reconciles once, and returns the requeue delay. After an error, it is safe to retry at any time.

@@ -74,6 +74,7 @@ pub async fn run(
             triggers.clone(),
         ));
     }
+    sources.spawn(watch_health(Arc::clone(&reconciler), triggers.clone()));
     sources.spawn(sweep(clients.acting.clone(), scope, triggers, heartbeat));
     let mut queue = Queue::default();
     let mut tasks: JoinSet<(Key, Depth, Result<Option<Duration>, ReconcileError>)> = JoinSet::new();
@@ -171,6 +172,15 @@ async fn enqueue_all(client: &Client, namespace: Option<&str>, triggers: &Trigge
         }
     }
     Ok(true)
+}
+
+async fn watch_health(reconciler: Arc<Reconciler>, triggers: Triggers) {
+    let mut changes = Arc::clone(&reconciler.poller).changes().boxed();
+    while let Some(key) = changes.next().await {
+        if triggers.send((key, Depth::Janitor)).await.is_err() {
+            return;
+        }
+    }
 }
 
 async fn watch_sets(api: Api<StatefulSet>, triggers: Triggers) {

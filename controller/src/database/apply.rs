@@ -9,7 +9,6 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, ResourceExt};
-use regent_core::Reason;
 use regent_core::backup::{RestoreAction, UpgradeStep};
 use regent_core::replies::PasswordChanged;
 use regent_core::requests;
@@ -31,6 +30,7 @@ use crate::client::{ApiError, call, find};
 use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
 use crate::cluster::objects::Kind;
+use crate::cluster::poller::Poller;
 use crate::cluster::secrets::{PROXY_TOKEN, new_password};
 pub use crate::compat::database_apply::*;
 use crate::names::{BadClusterName, ClusterName};
@@ -69,18 +69,27 @@ struct StepContext<'a> {
 /// Observes one database, runs its plan and writes its status. Returns the requeue delay. It is safe to retry at any time.
 pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) -> Result<Duration, ReconcileError> {
     match Stored::read(client, database).await? {
-        Some(stored) => Box::pin(reconcile_stored(client, Stored { database: database.clone(), ..stored }, agent_port)).await,
+        Some(stored) => {
+            Box::pin(reconcile_stored(client, Stored { database: database.clone(), ..stored }, agent_port, &Poller::default()))
+                .await
+        }
         None => Ok(MAX_REQUEUE),
     }
 }
 
-pub(super) async fn reconcile_stored(client: &Client, mut stored: Stored, agent_port: u16) -> Result<Duration, ReconcileError> {
+pub(super) async fn reconcile_stored(
+    client: &Client,
+    mut stored: Stored,
+    agent_port: u16,
+    poller: &Poller,
+) -> Result<Duration, ReconcileError> {
     stored.database.status.take_if(|status| status.observed_generation == readiness::UNOBSERVED);
     let (database, spec, mut writer) = (&stored.database, &stored.spec, StatusWriter::new(client, &stored));
     let (cluster, namespace) = (&ClusterName::parse(&database.name_any())?, &database.namespace().unwrap_or_default());
     let (observer, objects) =
         (&Observer::new(client, database, agent_port), &Objects::with_manager(MANAGER, client.clone(), namespace));
     let (observed, agents, live) = &Box::pin(observer.observe_all(cluster)).await?;
+    agents.have_polled(poller, (namespace.clone(), database.name_any()));
     let platform = Platform { client, observer, objects, agents, cluster, database, spec, observed, live };
     let (mut progress, timestamp) = (Box::pin(platform.begin(&stored.status)).await, Timestamp::now());
     let now = &timestamp.to_string();
@@ -156,14 +165,10 @@ async fn run_steps(context: &StepContext<'_>, mut plan: Plan, now: &str) -> Resu
             Step::HandOver { pod, .. } => plan = after_failed_switchover(plan, database, pod, &error),
             Step::BringBack { .. } => plan = plan.with_restore_error(error.status_message(), error.is_refusal()),
             Step::Upgrade { step: UpgradeStep::Begin, .. } => plan = plan.with_upgrade_error(error.status_message()),
-            // The next steps would stop the primary's pod, whose shutdown cannot wait.
-            Step::MakeWay { .. }
-                if [Reason::Preparing, Reason::SessionsWouldClose].iter().any(|reason| reason.is_in(&error.to_string())) =>
-            {
+            Step::MakeWay { .. } => {
                 plan = plan.with_problem(&Problem::new("SwitchoverPending", format!("the rolling update waits: {error}")), now);
-                halted = true;
             }
-            Step::MakeWay { .. } | Step::Lower { .. } | Step::Mark { .. } | Step::Annotate { .. } => {}
+            Step::Lower { .. } | Step::Mark { .. } | Step::Annotate { .. } => {}
             Step::AddProxyToken if database.spec.proxy.is_none() => {}
             Step::Grow { .. } => {
                 let remedy = "its StorageClass needs allowVolumeExpansion and the quota must allow the size; or revert `storage`";

@@ -15,8 +15,6 @@ use crate::cluster::members::Member;
 const RETRY_WAIT: SignedDuration = SignedDuration::from_secs(90);
 /// A cluster autoscaler adds a node, or a node reboots, within this time.
 const NODE_WAIT: SignedDuration = SignedDuration::from_mins(10);
-/// The agent's words for a failed server start or bootstrap. There is no reason code for them.
-const START_FAILED: [&str; 2] = ["it did not start: ", "initialise"];
 const MAX_WORDS: usize = 60;
 const IN_PROGRESS: &str = "RollingOut";
 
@@ -54,7 +52,7 @@ fn of_pod(pod: &Pod, mount_errors: &[Event], now: Timestamp) -> Option<Problem> 
 
 /// The server's error, without the timestamps and process IDs of its log lines.
 fn start_error(why_not: &str) -> Option<String> {
-    let (context, exit) = why_not.split_once(" exited with ")?;
+    let exit = regent_core::compat::failed_start_output(why_not)?;
     let varies = |word: &str| {
         (word.starts_with('[') || word.matches(['-', ':']).count() > 1)
             && word.chars().all(|letter| letter.is_ascii_digit() || "-+:.TZ[]".contains(letter))
@@ -66,7 +64,7 @@ fn start_error(why_not: &str) -> Option<String> {
         .and_then(|error| error.lines().next())
         .or_else(|| exit.split_once(' ').map(|(_, log)| log))?;
     let words = cause.split_whitespace().take(MAX_WORDS).filter(|word| !varies(word) && !["GMT", "UTC"].contains(word));
-    START_FAILED.iter().any(|text| context.contains(text)).then(|| words.collect::<Vec<&str>>().join(" "))
+    Some(words.collect::<Vec<&str>>().join(" "))
 }
 
 /// The messages leave out figures that change, because each change costs a status write.
@@ -79,8 +77,8 @@ fn of_member(member: &Member) -> Problem {
             format!("the server of pod {name} does not start: {cause}: correct `settings`, or {logs}"),
         );
     }
-    let message = match Reason::CATALOG.iter().find(|(reason, ..)| reason.is_in(&member.why_not)) {
-        Some((_, meaning, remedy)) => format!("pod {name}: {meaning} {remedy}"),
+    let message = match member.problems().iter().next().map(Reason::explanation) {
+        Some((meaning, remedy)) => format!("pod {name}: {meaning} {remedy}"),
         None => format!("pod {name} does not replicate yet, and its server is {server}: if that lasts, {logs}"),
     };
     Problem::new(IN_PROGRESS, message)

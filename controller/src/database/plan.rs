@@ -330,17 +330,20 @@ fn object_steps(database: &Database, observed: &ObservedState, rollout: &Rollout
     }));
     let rendered = RenderedObjects::new(database, &render_input(database, observed, &rollout.tag));
     let partition = rollout::partition(database, observed, &rendered.of, now).max(rollout.min_partition);
+    let switchover = rollout::switchover_step(database, observed, &rendered.of, partition);
+    let held_at = switchover.as_ref().map(|_| rollout::keep_primary(database, observed, &rendered.of)).filter(|held| *held > 0);
+    let partition = held_at.unwrap_or(partition);
     let differs = observed.set.as_ref().is_none_or(|set| set.made_of != rendered.of || set.partition != partition);
     if let Some(Ok(origin)) = &observed.origin {
         steps.extend(origin.keys.iter().cloned().map(Step::Apply));
         steps.extend(origin.volumes.iter().cloned().map(Step::Make));
     }
-    if (differs || observed.lacks) && observed.unusable_claim.is_none() && deleted::check_claims(observed).is_ok() {
-        steps.extend(
-            rollout::switchover_step(database, observed, &rendered.of, partition)
-                .filter(|_| rollout::may_switch_over(observed, now)),
-        );
-        steps.extend(rendered.objects(partition).into_iter().map(Step::Apply));
+    if observed.unusable_claim.is_none() && deleted::check_claims(observed).is_ok() {
+        let is_due = differs || observed.lacks;
+        steps.extend(switchover.filter(|_| (is_due || held_at.is_some()) && rollout::may_switch_over(observed, now)));
+        if is_due {
+            steps.extend(rendered.objects(partition).into_iter().map(Step::Apply));
+        }
     }
     steps
 }
@@ -458,6 +461,9 @@ fn check_settled(database: &Database, observed: &ObservedState, steps: &[Step], 
             }
             if let Some(message) = rollout::blocked_reason(database, observed) {
                 return Err(("WaitsForCopies", message));
+            }
+            if let Some(message) = rollout::failed_switchovers(database, observed, now) {
+                return Err(("SwitchoverPending", message));
             }
             let progress = || match set.partition {
                 0 => "pods are being started or replaced one at a time".to_owned(),

@@ -204,10 +204,7 @@ fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) ->
     let mut missing: Vec<String> = missing.map(|other| format!("{}-{other}", name(database))).collect();
     missing.extend(witness::unavailable_name(observed).map(str::to_owned));
     let max_missing = usize::try_from((pods - 1) / 2 - 1).unwrap_or(0);
-    let annotation = database.metadata.annotations.as_ref().and_then(|all| all.get(FORCE_REPLACE));
-    let forced =
-        annotation.and_then(|value| value.parse().ok()).is_some_and(|value: i64| Some(value) == database.metadata.generation);
-    if has_running_primary(observed) && missing.len() > max_missing && !forced { missing } else { Vec::new() }
+    if has_running_primary(observed) && missing.len() > max_missing && !is_forced(database) { missing } else { Vec::new() }
 }
 
 /// Whether a primary is running. A stalled primary counts, because it may recover. If no agent replies, the pods' role labels
@@ -238,7 +235,7 @@ pub(super) fn blocked_reason(database: &Database, observed: &ObservedState) -> O
 /// highest, whose cache has had the most time to warm.
 pub(super) fn switchover_step(database: &Database, observed: &ObservedState, hash: &str, partition: i32) -> Option<Step> {
     let (set, view) = observed.set.as_ref().zip(observed.view.as_ref()).filter(|_| database.spec.running)?;
-    let ordinal = |pod: &str| pod.strip_prefix(name(database))?.strip_prefix('-')?.parse::<i32>().ok();
+    let ordinal = |pod: &str| ordinal(database, pod);
     let pod = serving::writable_pod(view)?;
     let primary = ordinal(pod).filter(|primary| *primary >= partition)?;
     // Ignore a hash in an older controller's format: it differs even if the pods are unchanged.
@@ -248,6 +245,37 @@ pub(super) fn switchover_step(database: &Database, observed: &ObservedState, has
     let target = copies().min().filter(|(first, _)| *first < primary).or(renewed);
     let (_, to) = target.filter(|_| template_changed || !observed.renewed.contains(&primary))?;
     Some(Step::MakeWay { pod: pod.to_owned(), to: to.to_owned() })
+}
+
+/// The partition that keeps the primary's pod until [`switchover_step`] has moved the primary. A pod that is being stopped can
+/// wait for no successor. 0 if the pod may be stopping already, or if an operator accepts an outage.
+pub(super) fn keep_primary(database: &Database, observed: &ObservedState, hash: &str) -> i32 {
+    let primary = observed.view.as_ref().and_then(serving::writable_pod).and_then(|pod| ordinal(database, pod));
+    let is_kept = |primary: &i32| {
+        observed.set.as_ref().is_some_and(|set| set.partition > *primary || !template::same_pods(&set.made_of, hash))
+    };
+    primary.filter(|primary| is_kept(primary) && !is_forced(database)).map_or(0, |primary| primary + 1)
+}
+
+/// Why the primary's pod is kept, if the rollout has paused its attempts to move the primary.
+pub(super) fn failed_switchovers(database: &Database, observed: &ObservedState, now: &str) -> Option<String> {
+    let set = observed.set.as_ref().filter(|_| !may_switch_over(observed, now))?;
+    switchover_step(database, observed, &set.made_of, next_pod(database, observed))?;
+    Some(format!(
+        "the rolling update waits, because switchovers have failed: see kubectl regent history. If you accept that writes may \
+         stop, run kubectl annotate database {} --overwrite {FORCE_REPLACE}={}",
+        name(database),
+        database.metadata.generation.unwrap_or(0)
+    ))
+}
+
+fn ordinal(database: &Database, pod: &str) -> Option<i32> {
+    pod.strip_prefix(name(database))?.strip_prefix('-')?.parse().ok()
+}
+
+fn is_forced(database: &Database) -> bool {
+    let annotation = database.metadata.annotations.as_ref().and_then(|all| all.get(FORCE_REPLACE));
+    annotation.and_then(|value| value.parse().ok()).is_some_and(|value: i64| Some(value) == database.metadata.generation)
 }
 
 /// Whether the retry limit allows another [`switchover_step`]. While a rollout is stuck, every reconcile plans that step, and

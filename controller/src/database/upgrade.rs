@@ -163,7 +163,7 @@ fn all_data_too_new(observed: &ObservedState, except: &str) -> bool {
         .flat_map(|view| &view.members)
         .filter(|member| member.name != except && !member.is_witness())
         .peekable();
-    members.peek().is_some() && members.all(|member| Reason::DataTooNew.is_in(&member.why_not))
+    members.peek().is_some() && members.all(|member| member.problems().has(Reason::DataTooNew))
 }
 
 /// The stage once the last pod has, or is getting, the new major version.

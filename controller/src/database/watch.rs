@@ -21,18 +21,21 @@ use super::metrics::DatabaseMetrics;
 use super::stored::Stored;
 use super::template::MANAGER;
 use crate::client::Clients;
+use crate::cluster::poller::Poller;
 use crate::health::Heartbeat;
 use crate::names;
 
 const CONCURRENCY: u16 = 8;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
+#[derive(Clone)]
 struct ReconcileContext {
     client: Client,
     agent_port: u16,
     defaults: Defaults,
     metrics: Arc<DatabaseMetrics>,
     heartbeat: Arc<Heartbeat>,
+    poller: Arc<Poller>,
 }
 
 /// Reconciles the databases of `namespaces`, or of all namespaces if it is empty. Never returns.
@@ -44,10 +47,10 @@ pub async fn run(
     metrics: Arc<DatabaseMetrics>,
     heartbeat: Arc<Heartbeat>,
 ) {
-    let context = Arc::new(ReconcileContext { client: clients.acting, agent_port, defaults, metrics, heartbeat });
+    let shared = ReconcileContext { client: clients.acting, agent_port, defaults, metrics, heartbeat, poller: Arc::default() };
+    let context = || Arc::new(ReconcileContext { poller: Arc::default(), ..shared.clone() });
     let scopes: Vec<Option<&String>> = if namespaces.is_empty() { vec![None] } else { namespaces.iter().map(Some).collect() };
-    join_all(scopes.into_iter().map(|namespace| run_in_namespace(clients.watching.clone(), namespace, Arc::clone(&context))))
-        .await;
+    join_all(scopes.into_iter().map(|namespace| run_in_namespace(clients.watching.clone(), namespace, context()))).await;
 }
 
 async fn run_in_namespace(client: Client, namespace: Option<&String>, context: Arc<ReconcileContext>) {
@@ -64,7 +67,8 @@ async fn run_in_namespace(client: Client, namespace: Option<&String>, context: A
     let controller = Controller::new(databases, watcher::Config::default())
         .with_config(Config::default().concurrency(CONCURRENCY))
         .owns(sets, managed)
-        .watches(backups, watcher::Config::default(), database_of);
+        .watches(backups, watcher::Config::default(), database_of)
+        .reconcile_on(Arc::clone(&context.poller).changes().map(|(namespace, name)| ObjectRef::new(&name).within(&namespace)));
     let disposals = Box::pin(snapshot_disposal::run(context.client.clone(), namespace));
     let backfill = Box::pin(aliases::backfill(context.client.clone(), namespace));
     let results = controller.run(on_change, on_error, context);
@@ -84,7 +88,7 @@ async fn on_change(database: Arc<Database>, context: Arc<ReconcileContext>) -> R
         return Ok(Action::await_change());
     };
     stored.database = context.defaults.complete(&stored.database);
-    Box::pin(reconcile_stored(&context.client, stored, context.agent_port)).await.map(Action::requeue)
+    Box::pin(reconcile_stored(&context.client, stored, context.agent_port, &context.poller)).await.map(Action::requeue)
 }
 
 fn on_error(database: Arc<Database>, error: &ReconcileError, _: Arc<ReconcileContext>) -> Action {

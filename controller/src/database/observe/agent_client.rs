@@ -40,6 +40,10 @@ impl AgentClient {
         Self { addresses: BTreeMap::new(), port, tls_trust: Trust::from_pem(Some("")), tokens: Vec::new() }
     }
 
+    pub(in crate::database) fn have_polled(&self, poller: &crate::cluster::poller::Poller, database: (String, String)) {
+        poller.follow(database, self.addresses.clone(), self.port, self.tls_trust.clone());
+    }
+
     /// Fetches and merges the cluster views of all agents. The requests are concurrent, so unreachable agents cost one timeout.
     pub(super) async fn cluster_view(&self) -> Option<View> {
         let replies = self.addresses.iter().map(|(pod, address)| async move {

@@ -293,6 +293,30 @@ fn rollout_switches_over_to_the_pod_that_is_replaced_last() {
 }
 
 #[test]
+fn rollout_keeps_the_primarys_pod_until_the_primary_has_moved() {
+    let database = database(json!({ "engine": "postgres" }));
+    let mut observed = healthy_state(&database);
+    let make_primary = |observed: &mut ObservedState, ordinal: usize| {
+        let view = observed.view.as_mut().unwrap();
+        view.members.iter_mut().for_each(|member| member.state = "streaming".to_owned());
+        (view.primary, view.members[ordinal].state) = (Some(view.members[ordinal].id), "running".to_owned());
+    };
+    let next = |observed: &ObservedState| {
+        let steps = plan(&database, observed, NOW).steps;
+        let partitions = steps.iter().filter_map(|step| match step {
+            Step::Apply(object) => object.body.pointer("/spec/updateStrategy/rollingUpdate/partition")?.as_i64(),
+            _ => None,
+        });
+        (steps.iter().any(|step| matches!(step, Step::MakeWay { .. })), partitions.min())
+    };
+    (observed.renewed, observed.set.as_mut().unwrap().partition) = ([2].into(), 2);
+    make_primary(&mut observed, 1);
+    assert_eq!(next(&observed), (true, None));
+    make_primary(&mut observed, 0);
+    assert_eq!(next(&observed), (false, Some(1)));
+}
+
+#[test]
 fn rollout_replaces_all_pods_after_a_minute_without_a_primary() {
     let mut database = database(json!({ "engine": "postgres" }));
     let down = ObservedState { view: None, renewed: [].into(), ..healthy_state(&database) };

@@ -28,7 +28,11 @@ pub(super) fn initial_status(database: &Database) -> SiteStatus {
 /// The agent's advice is for users of regentctl.
 fn refusal(cause: &str) -> String {
     let cause = cause.replace("the source server", "the active site");
-    let remedy = if cause.contains("/hand-over") && cause.contains("no healthy replica") { NEEDS_REPLICA } else { "" };
+    let remedy = if cause.contains("/hand-over") && regent_core::Reasons::parse(&cause).has(regent_core::Reason::NoCandidate) {
+        NEEDS_REPLICA
+    } else {
+        ""
+    };
     format!("refused: {}{remedy}", cause.replace("cut over without --lost", "ask for a planned promotion"))
 }
 

@@ -1,0 +1,89 @@
+//! Notices changes of the members' health between two reconciles. Kubernetes has no event for a replica that stops streaming.
+//!
+//! It asks one agent per cluster, and never the API server.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures_util::{Stream, StreamExt as _, stream};
+
+use super::agents;
+use super::members::View;
+use super::queue::Key;
+use super::trust::Trust;
+
+const PERIOD: Duration = Duration::from_secs(1);
+const CONCURRENCY: usize = 64;
+/// Every cluster is reconciled once a minute, so one that was not has been deleted.
+const FORGET_AFTER: Duration = Duration::from_secs(180);
+
+#[derive(Default)]
+pub(crate) struct Poller(Mutex<HashMap<Key, Target>>);
+
+#[derive(Clone)]
+struct Target {
+    /// By pod name.
+    addresses: BTreeMap<String, IpAddr>,
+    port: u16,
+    trust: Trust,
+    followed_at: Instant,
+    /// The pod to ask next. The Raft leader is best, because the others would have to ask it.
+    next_pod: String,
+    last: Option<Summary>,
+}
+
+/// What labels, budgets and conditions depend on.
+#[derive(Clone, PartialEq)]
+struct Summary {
+    primary: Option<u64>,
+    is_serving: bool,
+    states: Vec<(String, bool)>,
+}
+
+impl Poller {
+    /// Call it in each reconcile.
+    pub(crate) fn follow(&self, key: Key, addresses: BTreeMap<String, IpAddr>, port: u16, trust: Trust) {
+        let mut targets = self.lock();
+        let (next_pod, last) = targets.remove(&key).map(|known| (known.next_pod, known.last)).unwrap_or_default();
+        targets.insert(key, Target { addresses, port, trust, followed_at: Instant::now(), next_pod, last });
+    }
+
+    /// The clusters that need a reconcile. It never ends.
+    pub(crate) fn changes(self: Arc<Self>) -> impl Stream<Item = Key> + Send {
+        stream::repeat(self)
+            .then(|poller| async move {
+                tokio::time::sleep(PERIOD).await;
+                poller.lock().retain(|_, target| target.followed_at.elapsed() < FORGET_AFTER);
+                let keys: Vec<Key> = poller.lock().keys().cloned().collect();
+                stream::iter(keys).map(move |key| Arc::clone(&poller).poll(key)).buffer_unordered(CONCURRENCY)
+            })
+            .flatten()
+            .filter_map(std::future::ready)
+    }
+
+    async fn poll(self: Arc<Self>, key: Key) -> Option<Key> {
+        let Target { addresses, port, trust, next_pod, .. } = self.lock().get(&key)?.clone();
+        let mut pods = addresses.range(next_pod..).chain(&addresses);
+        let view = agents::view(*pods.next()?.1, port, &trust).await.ok();
+        let leader = view.as_ref().and_then(|view| view.members.iter().find(|member| Some(member.id) == view.leader));
+        let next_pod = leader.map(|leader| &leader.name).or_else(|| Some(pods.next()?.0))?.clone();
+        let summary = view.as_ref().map(Summary::of);
+        let mut targets = self.lock();
+        let target = targets.get_mut(&key)?;
+        target.next_pod = next_pod;
+        (std::mem::replace(&mut target.last, summary) != target.last).then_some(key)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Target>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Summary {
+    fn of(view: &View) -> Self {
+        let states = view.members.iter().map(|member| (member.state.clone(), member.draining)).collect();
+        Self { primary: view.primary, is_serving: view.not_serving().is_none(), states }
+    }
+}
