@@ -202,6 +202,7 @@ check: prepare console ## check format, lints, crate layers, and compatibility w
 	$(call step,stock clients,chaos/apps/lint.sh)
 	$(call step,web console,npm --prefix agent/console/web run --silent check)
 	$(call step,crate layers,$(PYTHON) chaos/compat/layers.py)
+	$(call step,reason codes,$(PYTHON) chaos/compat/messages.py)
 	$(call step,released interfaces,$(PYTHON) chaos/compat/check.py)
 	$(call step,dependencies,chaos/deny.sh)
 
