@@ -103,7 +103,7 @@ rows:
     run: chaos/transient/run.sh $ENGINE test_strict.py -s
   - name: transient/health
     needs: [root]
-    seconds: 240
+    seconds: 600
     run: chaos/transient/run.sh $ENGINE test_health.py -s
   - name: transient/repair
     needs: [root]
@@ -625,6 +625,10 @@ rows:
     needs: [nodes, micromamba]
     seconds: 300
     run: chaos/pods/run.sh test_last_copy.py --engine $ENGINE
+  - name: kube-health
+    needs: [nodes, micromamba]
+    seconds: 780
+    run: chaos/pods/run.sh test_health.py --engine $ENGINE
   - name: kube-days
     needs: [nodes, micromamba]
     seconds: 780

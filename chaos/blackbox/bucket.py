@@ -22,8 +22,8 @@ SLOW_SECONDS = 1.2
 class Bucket(ThreadingHTTPServer):
     request_queue_size = 1024
 
-    def __init__(self, home: Path, latency_s: float) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
+    def __init__(self, home: Path, latency_s: float, address: str = "127.0.0.1") -> None:
+        super().__init__((address, 0), Handler)
         self.latency_s, self.lock = latency_s, threading.RLock()
         self.mode, self.drops_reply = "Healthy", itertools.cycle((True, False))
         self.objects: dict[str, bytes] = {}
@@ -32,7 +32,7 @@ class Bucket(ThreadingHTTPServer):
         options = home / "options"
         options.touch(0o600)
         options.write_text(
-            f"aws_endpoint = http://127.0.0.1:{self.server_port}\n"
+            f"aws_endpoint = http://{address}:{self.server_port}\n"
             "aws_region = us-east-1\naws_access_key_id = bench\naws_secret_access_key = bench\n"
         )
         self.settings = {"store": "s3://bucket", "options_file": str(options)}

@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import pytest
 from commands import Failed
-from kubernetes import SYSTEM, TENANTS, provision
+from kubernetes import SYSTEM, TENANTS, remove_tenants
 
 
 def pytest_itemcollected(item):
@@ -24,8 +24,4 @@ def pytest_runtest_makereport():
 def empty_cluster():
     """Cleans up before a test, so that a cluster kept with --keep still shows the last failure."""
     random.seed(os.environ.get("SEED", "1"))
-    for namespace in TENANTS:
-        namespace.kubectl("delete", "namespace", namespace.name, "--ignore-not-found", "--wait=false")
-        namespace.kubectl("delete", "pods", "--all", "--now", "--wait=false")
-    SYSTEM.kubectl("delete", "namespace", *(namespace.name for namespace in TENANTS), "--ignore-not-found", "--timeout=300s")
-    provision("volumes.sh", "reset")
+    remove_tenants()

@@ -78,6 +78,14 @@ def provision(script: str, *args: str | Path) -> str:
     return run(CHAOS / "kube" / script, *args, quiet=True)
 
 
+def remove_tenants() -> None:
+    for namespace in TENANTS:
+        namespace.kubectl("delete", "namespace", namespace.name, "--ignore-not-found", "--wait=false")
+        namespace.kubectl("delete", "pods", "--all", "--now", "--wait=false")
+    SYSTEM.kubectl("delete", "namespace", *(namespace.name for namespace in TENANTS), "--ignore-not-found", "--timeout=300s")
+    provision("volumes.sh", "reset")
+
+
 def helm(namespace: Namespace, release: str, chart: str, **values: object) -> None:
     command = ["helm", "upgrade", "--install", release, str(CHARTS / chart), "--namespace", namespace.name]
     run(*command, "--create-namespace", "--values=-", stdin=json.dumps(values))

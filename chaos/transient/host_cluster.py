@@ -9,10 +9,11 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
+from bucket import Bucket
 from client import Client
 from cluster import PROGRAMS, SECRET
 from commands import run, wait_for
-from hosts import Host, enter_private_network
+from hosts import CLIENT, Host, enter_private_network
 from machine import ENGINE, POSTGRES, USER, Install, directory
 from workload import Writer
 
@@ -127,6 +128,22 @@ class HostCluster:
         doublings = "".join(f"INSERT INTO big SELECT id + {2**bit}, repeat({text}, 8) FROM big;" for bit in range(17))
         table = "CREATE TABLE big (id int PRIMARY KEY, w varchar(300)); INSERT INTO big VALUES (0, '');"
         self.client(self.wait_healthy()).sql(table + doublings)
+
+
+class ClusterWithBackups(HostCluster):
+    """Each host also runs an archiver, which writes to a fake S3 bucket."""
+
+    def start(self) -> None:
+        self.bucket = Bucket(self.home, 0, CLIENT)
+        super().start()
+        for host in self.hosts:
+            host.commands["archiver"] = [PROGRAMS / "regent", "archive", "--config", host.home / "regent.yaml"]
+            host.start("archiver")
+        wait_for("a backup", lambda: self.ctl("backup", "status"))
+
+    def _config(self, host: Host) -> dict[str, object]:
+        server = {"command": [self.install.server], "user": f"{USER}:{USER}", "root": self.install.root}
+        return super()._config(host) | {"backup": self.bucket.settings, "supervisor": {"socket": host.home / "s"} | server}
 
 
 @contextmanager

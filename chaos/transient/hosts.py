@@ -72,7 +72,7 @@ class Host:
 
     def kill_all(self) -> None:
         def none_is_left() -> bool:
-            _signal(pids := self._pids(), signal.SIGKILL)
+            _signal(pids := self.pids(), signal.SIGKILL)
             return not pids
 
         wait_for("the host's processes to end", none_is_left, 60, pause=0.05)
@@ -97,7 +97,7 @@ class Host:
 
     def pids_of(self, program: str) -> set[int]:
         found = set()
-        for pid in self._pids():
+        for pid in self.pids():
             with suppress(OSError):
                 arguments = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
                 parent = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[1]
@@ -137,12 +137,12 @@ class Host:
     @contextmanager
     def server_stopped(self) -> Iterator[None]:
         """The server's processes get SIGSTOP, so they hang and write nothing more into the log."""
-        pids = {pid for pid in self._pids() if not _is_regent(pid)}
+        pids = {pid for pid in self.pids() if not _is_regent(pid)}
         try:
             _signal(pids, signal.SIGSTOP)
             yield
         finally:
-            _signal(pids & set(self._pids()), signal.SIGCONT)
+            _signal(pids & set(self.pids()), signal.SIGCONT)
 
     @contextmanager
     def disk(self) -> Iterator[None]:
@@ -241,5 +241,5 @@ class Host:
         """What comes before the command of each of the host's services."""
         return self.inside()
 
-    def _pids(self) -> list[int]:
+    def pids(self) -> list[int]:
         return [int(pid) for pid in (self.groups["freezer"] / "cgroup.procs").read_text().split()]
