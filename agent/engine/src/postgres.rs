@@ -441,7 +441,7 @@ impl Backup for Postgres {
     }
 
     async fn log_readers(&self, _own: &Position, deadline: Duration) -> Result<Vec<(String, Option<Position>)>, EngineError> {
-        self.readers_without_slots(Call::new("list the readers of the WAL", deadline)).await
+        self.physical_readers(Call::new("list the readers of the WAL", deadline)).await
     }
 
     async fn retain_unarchived_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {

@@ -69,6 +69,8 @@ pub(crate) struct Shared {
     /// The cause of the server's last unexpected exit.
     pub(crate) crash_reason: watch::Sender<String>,
     pub(crate) incidents: crate::server::incidents::Incidents,
+    /// The replicas and consumers that have streamed from this server.
+    pub(crate) log_readers: watch::Sender<crate::data::log_readers::Sightings>,
     /// The transaction that an operator wants skipped, until a freeze has dealt with it.
     pub(crate) skip_request: watch::Sender<Option<crate::server::skip::SkipRequest>>,
     /// See [`regent_engine::traits::Health::schema_hazards`].

@@ -17,8 +17,9 @@ use crate::files::{no_follow, remove, sync_dir, write_durably};
 use crate::protocol::{DataRead, LogPoint, OldLog, OldLogs};
 use crate::wal;
 
-/// Bounds the reply.
-const FILES_MAX: usize = 8;
+/// These bound the reply.
+const BINLOGS_MAX: usize = 8;
+const SEGMENTS_MAX: usize = 256;
 /// The newest files always stay, because a crash may have interrupted a rotation.
 const FILES_KEPT: usize = 2;
 
@@ -83,7 +84,7 @@ fn old_binlogs(data_dir: &Path) -> Result<OldLogs, Error> {
     };
     let first_needed =
         held.checkpoint.as_ref().map_or(newest, |needed| names.iter().position(|name| name == needed).unwrap_or(0));
-    let old = names.windows(2).take(first_needed.min(names.len().saturating_sub(FILES_KEPT)).min(FILES_MAX));
+    let old = names.windows(2).take(first_needed.min(names.len().saturating_sub(FILES_KEPT)).min(BINLOGS_MAX));
     let size = |name: &str| size(&data_dir.join(name));
     let files =
         old.map_while(|pair| Some(OldLog { name: pair[0].to_owned(), bytes: size(pair[0]), end: head(&pair[1])?.point() }));
@@ -139,7 +140,7 @@ fn old_segments(data_dir: &Path) -> Result<OldLogs, Error> {
     let has = |name: &str, status| archive_status(data_dir, name, status).exists();
     let archived_through = segments.iter().rposition(|(name, _)| has(name, "done") || has(name, "ready"));
     let unarchived = segments.iter().take(archived_through.map_or(0, |last| last + 1)).position(|(name, _)| !has(name, "done"));
-    segments.truncate(unarchived.unwrap_or(usize::MAX).min(FILES_MAX));
+    segments.truncate(unarchived.unwrap_or(usize::MAX).min(SEGMENTS_MAX));
     let files = segments.into_iter().map_while(|(name, (high, low))| {
         let end = (u64::from(high) << 32) + (u64::from(low) + 1) * bytes;
         // The record before the checkpoint may begin in the previous segment.

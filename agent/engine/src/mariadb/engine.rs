@@ -446,6 +446,8 @@ impl BinlogReplication for Mariadb {
         let mut sql = self.control(&call).await?;
         FailedTransaction::require(super::relay::failed_transaction(&mut sql, &call).await?, gtid)?;
         super::relay::skip(&mut sql, &call, gtid).await?;
+        // A restarted server does not know what it has received, so the next freeze must wait for the end of the replay.
+        self.relay_logs_replayed.store(false, std::sync::atomic::Ordering::Relaxed);
         // The applier goes on by itself after this wait, and the status shows whether it has stopped again.
         let _started = super::relay::replay(&mut sql, &call.within(Duration::from_secs(1))).await;
         Ok(())

@@ -34,9 +34,11 @@ enum SlotAction {
 }
 
 impl Postgres {
-    pub(super) async fn readers_without_slots(&self, call: Call) -> Result<Vec<(String, Option<Position>)>, EngineError> {
+    pub(super) async fn physical_readers(&self, call: Call) -> Result<Vec<(String, Option<Position>)>, EngineError> {
+        // A slot keeps its reader's WAL by itself, and a base backup does not come back.
         let sql = "SELECT application_name AS name, flush_lsn::text AS lsn FROM pg_stat_replication \
-             WHERE state <> 'backup' AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active)";
+             WHERE state <> 'backup' AND application_name <> 'pg_basebackup' AND (application_name ~ '^regent_m[0-9]' \
+             OR pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active))";
         let rows = self.status.lock(call).await?.rows(sql).await?;
         let position = |lsn| Position::Postgres(WalPosition { lsn, ..WalPosition::default() });
         Ok(rows.iter().map(|row| (row.text("name").to_owned(), row.parse("lsn").map(position))).collect())

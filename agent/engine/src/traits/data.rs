@@ -66,7 +66,7 @@ pub trait Backup: Send + Sync {
     #[released_as(keep_log)]
     async fn retain_unarchived_log(&self, archived: Option<&ArchivedLog>, deadline: Duration) -> Result<(), EngineError>;
 
-    /// The replicas and CDC consumers that stream from this server without a slot, each with its name and what it has received,
+    /// The members that stream from this server, and other readers without a slot, each with its name and what it has received,
     /// if that is known. The server was at `own` before this call.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! Finds out how far the members, the archive and outside consumers have read the binlog or WAL.
 //!
-//! A server knows a consumer without a slot only while it is connected. So each agent remembers those that it has seen, and tells
-//! the other members, whose logs the consumer needs after a failover.
+//! A server knows a reader without a slot only while it is connected. So each agent remembers those that it has seen, and tells
+//! the other members, whose logs the reader needs after a failover.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,11 +10,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use regent_core::position::{Lsn, WalPosition};
-use regent_core::{EngineKind, MemberId, Position};
+use regent_core::{MemberId, Position};
 use regent_engine::config::replication_account;
 use regent_node::clock;
 use regent_node::state::configuration::{read_json, write_json};
 use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 use super::log_purge::{old_logs, position_of};
 use super::log_retention::{is_archiving, reaches, read_archive_progress};
@@ -23,8 +25,10 @@ use crate::server::probes::Prober;
 use crate::shared::Shared;
 use crate::tick;
 
-const FILE: &str = "consumers.json";
+const FILE: &str = "log-readers.json";
 const PERIOD: Duration = Duration::from_secs(5);
+/// An older record only keeps more.
+const SAVE_INTERVAL: Duration = Duration::from_secs(300);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A consumer that is away for longer is forgotten. That is the default expiry of binlogs.
 const REMEMBER_MS: u64 = 24 * 3600 * 1000;
@@ -33,26 +37,28 @@ const CONSUMERS_MAX: usize = 100;
 
 /// By account, or on PostgreSQL by `application_name`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Consumers(BTreeMap<String, Sighting>);
+pub(crate) struct Sightings(BTreeMap<String, Sighting>);
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Sighting {
     /// `None` until it is known, so that the consumer counts as needing everything.
     position: Option<Position>,
     at_ms: u64,
+    /// A member needs nothing once it has been removed.
+    is_member: bool,
 }
 
 /// One member's answer to [`Request::LogProgress`].
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Progress {
     held: Option<Position>,
-    consumers: Consumers,
+    seen: Sightings,
 }
 
 /// The positions of all that may still read this member's logs.
 pub(super) struct Readers {
     members_and_archive: Vec<Position>,
-    consumers: Consumers,
+    consumers: Sightings,
 }
 
 impl Readers {
@@ -62,15 +68,21 @@ impl Readers {
         let others: Vec<MemberId> =
             state.databases().map(|(id, _)| id).filter(|id| *id != shared.me && !id.is_source()).collect();
         let answers = join_all(others.iter().map(|id| peer::call::<Progress>(shared, *id, Request::LogProgress, TIMEOUT))).await;
-        let mut readers = Self { members_and_archive: Vec::new(), consumers: Consumers::load(shared).await };
-        for (id, Progress { held, consumers }) in others.into_iter().zip(answers.into_iter().map(Result::unwrap_or_default)) {
-            readers.members_and_archive.push(if let Some(held) = held { held } else { last_reported(shared, id).await? });
-            readers.consumers.merge(consumers);
+        let (mut consumers, mut held) = (shared.log_readers.borrow().clone(), Vec::new());
+        for answer in answers.into_iter().map(Result::unwrap_or_default) {
+            consumers.merge(answer.seen);
+            held.push(answer.held);
         }
+        // For a member whose agent is away or older, the last sighting counts.
+        let sighted = |id: &MemberId| consumers.0.get(&replication_account(*id))?.position.clone();
+        let positions = others.iter().zip(held).map(|(id, held)| held.or_else(|| sighted(id)));
+        let mut members_and_archive: Vec<Position> = positions.collect::<Option<_>>()?;
         if is_archiving(shared).await {
-            readers.members_and_archive.push(read_archive_progress(shared).await?.position);
+            members_and_archive.push(read_archive_progress(shared).await?.position);
         }
-        Some(readers)
+        consumers.0.retain(|_, seen| !seen.is_member);
+        consumers.forget_old(clock::wall_ms());
+        Some(Self { members_and_archive, consumers })
     }
 
     /// Whether none of them needs the log up to `end`.
@@ -88,27 +100,12 @@ impl Readers {
 pub(crate) async fn own_progress(shared: &Shared) -> Progress {
     let in_files = async || position_of(shared.state().engine()?, &old_logs(shared).await.ok()?.held?);
     let held = if let Some(held) = own_position(shared) { Some(held) } else { in_files().await };
-    Progress { held, consumers: Consumers::load(shared).await }
+    Progress { held, seen: shared.log_readers.borrow().clone() }
 }
 
 fn own_position(shared: &Shared) -> Option<Position> {
     let held = || shared.status().0.held.clone();
     shared.server_up.load(Ordering::Relaxed).then(held)?
-}
-
-/// The position in the last report that the Raft leader has of a member whose agent is away or older.
-async fn last_reported(shared: &Shared, id: MemberId) -> Option<Position> {
-    let leader = shared.consensus().leadership().borrow().leader?;
-    let view = match leader == shared.me {
-        true => shared.status().1.clone(),
-        false => shared.leader_view(leader, TIMEOUT, Some).await?,
-    };
-    let member = view.members.into_iter().find(|member| member.id == id)?;
-    match view.engine? {
-        EngineKind::Mysql => member.position?.parse().ok().map(Position::Mysql),
-        EngineKind::Mariadb => member.position?.parse().ok().map(Position::Mariadb),
-        EngineKind::Postgres => member.position_amount.map(at_lsn),
-    }
 }
 
 pub(super) fn at_lsn(lsn: u64) -> Position {
@@ -118,42 +115,45 @@ pub(super) fn at_lsn(lsn: u64) -> Position {
 impl Prober {
     /// Runs until the agent exits.
     pub(crate) async fn watch_log_readers(self) {
-        let mut consumers = Consumers::load(&self.shared).await;
+        let (path, seen) = (self.shared.agent_dir.join(FILE), &self.shared.log_readers);
+        let stored = spawn_blocking({
+            let path = path.clone();
+            move || read_json(&path).ok().flatten()
+        });
+        seen.send_replace(stored.await.ok().flatten().unwrap_or_default());
+        let mut saved = (0, Instant::now());
         loop {
             tick::sleep(PERIOD).await;
             let Some(own) = own_position(&self.shared) else { continue };
-            let Ok(mut readers) = self.engine.log_readers(&own, TIMEOUT).await else { continue };
+            let readers = self.engine.log_readers(&own, TIMEOUT).await.unwrap_or_default();
+            if readers.is_empty() {
+                continue;
+            }
+            let readers = readers.into_iter().map(|(name, position)| (name.trim_end_matches("_async").to_owned(), position));
             let members: Vec<String> = self.shared.state().members.keys().map(|id| replication_account(*id)).collect();
-            readers.retain(|(name, _)| members.iter().all(|member| member != name.trim_end_matches("_async")));
-            if !readers.is_empty() {
-                consumers.record(readers, clock::wall_ms());
-                let (path, consumers) = (self.shared.agent_dir.join(FILE), consumers.clone());
-                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write_json(&path, &consumers)).await {
-                    tracing::debug!(%error, "Cannot record the positions of the CDC consumers");
+            seen.send_modify(|seen| seen.record(readers.collect(), &members, clock::wall_ms()));
+            let (path, seen) = (path.clone(), seen.borrow().clone());
+            if seen.0.len() != saved.0 || saved.1.elapsed() > SAVE_INTERVAL {
+                saved = (seen.0.len(), Instant::now());
+                if let Ok(Err(error)) = spawn_blocking(move || write_json(&path, &seen)).await {
+                    tracing::debug!(%error, "Cannot record the positions of the log's readers");
                 }
             }
         }
     }
 }
 
-impl Consumers {
-    async fn load(shared: &Shared) -> Self {
-        let path = shared.agent_dir.join(FILE);
-        let stored = tokio::task::spawn_blocking(move || read_json(&path).ok().flatten()).await;
-        let mut consumers: Self = stored.ok().flatten().unwrap_or_default();
-        consumers.forget_old(clock::wall_ms());
-        consumers
-    }
-
+impl Sightings {
     /// Several readers may share a name. The one that is furthest behind counts.
-    fn record(&mut self, mut readers: Vec<(String, Option<Position>)>, at_ms: u64) {
+    fn record(&mut self, mut readers: Vec<(String, Option<Position>)>, members: &[String], at_ms: u64) {
         self.forget_old(at_ms);
         readers.sort_by_key(|(name, position)| (name.clone(), position.as_ref().map(Position::amount)));
         readers.dedup_by(|(name, _), (earlier, _)| name == earlier);
         for (name, position) in readers {
             let known = self.0.remove(&name).and_then(|seen| seen.position);
             if self.0.len() < CONSUMERS_MAX {
-                self.0.insert(name, Sighting { position: position.or(known), at_ms });
+                let is_member = members.contains(&name);
+                self.0.insert(name, Sighting { position: position.or(known), at_ms, is_member });
             }
         }
     }
@@ -178,18 +178,18 @@ impl Consumers {
 mod tests {
     use super::*;
 
-    fn seen(consumers: &mut Consumers, positions: &[Option<u64>], at_ms: u64) {
-        consumers.record(positions.iter().map(|lsn| ("cdc".to_owned(), lsn.map(at_lsn))).collect(), at_ms);
+    fn seen(consumers: &mut Sightings, positions: &[Option<u64>], at_ms: u64) {
+        consumers.record(positions.iter().map(|lsn| ("cdc".to_owned(), lsn.map(at_lsn))).collect(), &[], at_ms);
     }
 
-    fn spare_up_to(consumers: &Consumers) -> Option<u64> {
+    fn spare_up_to(consumers: &Sightings) -> Option<u64> {
         let readers = Readers { members_and_archive: vec![at_lsn(90)], consumers: consumers.clone() };
         (0..100).rfind(|lsn| readers.have(&at_lsn(*lsn)))
     }
 
     #[test]
     fn consumer_keeps_its_logs_from_where_it_was_last_known_to_be() {
-        let (mut here, mut there) = (Consumers::default(), Consumers::default());
+        let (mut here, mut there) = (Sightings::default(), Sightings::default());
         seen(&mut here, &[None], 1);
         assert_eq!(spare_up_to(&here), None);
         seen(&mut here, &[Some(30), Some(20)], 2);

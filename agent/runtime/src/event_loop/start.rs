@@ -297,6 +297,7 @@ fn new_shared(
         poll_interval: watch::Sender::new(regent_core::pace::STATUS_POLL),
         crash_reason: watch::Sender::default(),
         incidents: crate::server::incidents::Incidents::default(),
+        log_readers: watch::Sender::default(),
         skip_request: watch::Sender::default(),
         schema_hazards: watch::Sender::default(),
         downgrade_warning: watch::Sender::default(),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use regent_core::message::Report;
+use regent_core::message::{Report, ServerStatus};
 use regent_core::view::MemberView;
 use regent_core::{Clocks, Reason};
 use regent_node::clock;
@@ -70,9 +70,13 @@ impl Shared {
 
     /// Call it with each new status of this member.
     pub(crate) fn watch_applier(&self, own: &MemberView) {
-        let is_stopped = own.problems().has(Reason::ApplierStopped);
-        if !self.incidents.is_applier_stopped.swap(is_stopped, Ordering::Relaxed) && is_stopped {
-            self.record_incident(Incident::ApplierError, &own.why_not);
+        let (problems, was_stopped) = (own.problems(), &self.incidents.is_applier_stopped);
+        if problems.has(Reason::ApplierStopped) {
+            if !was_stopped.swap(true, Ordering::Relaxed) {
+                self.record_incident(Incident::ApplierError, &own.why_not);
+            }
+        } else if own.server == ServerStatus::Running && !problems.has(Reason::RecloneNeeded) {
+            was_stopped.store(false, Ordering::Relaxed);
         }
     }
 }

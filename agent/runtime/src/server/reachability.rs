@@ -44,9 +44,17 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 /// Asks the other members to probe the server of `member`, and returns why it is unreachable.
 pub(crate) async fn probe_from_peers(shared: &Shared, member: MemberId) -> Option<String> {
     let state = shared.state();
-    let results =
-        join_all(preflight::required_followers(&state, member).into_iter().map(|observer| probe_from(shared, observer, member)))
-            .await;
+    let primary =
+        state.primary.as_ref().map(|primary| primary.member).filter(|primary| *primary != member && !primary.is_source());
+    let complaint = async |observer| {
+        let problem = probe_from(shared, observer, member).await?;
+        // A replica that does not reach the primary either is itself at fault.
+        match primary.filter(|primary| *primary != observer) {
+            Some(primary) if probe_from(shared, observer, primary).await.is_some() => None,
+            _ => Some(problem),
+        }
+    };
+    let results = join_all(preflight::required_followers(&state, member).into_iter().map(complaint)).await;
     // If only some replicas cannot reach the primary, the fault is theirs.
     if state.is_primary_in(member, state.epoch) && results.contains(&None) {
         return None;

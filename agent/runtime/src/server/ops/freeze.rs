@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use regent_core::Position;
 use regent_core::member::OpOutcome;
 use regent_core::message::Ineligible;
-use regent_engine::{EngineError, Fault, FrozenState};
+use regent_core::{Position, Reason};
+use regent_engine::{EngineError, FailedTransaction, Fault, FrozenState};
 use regent_supervisor::protocol::{DataRead, Rpc, RpcReply};
 use tokio_util::sync::CancellationToken;
 
@@ -39,15 +39,15 @@ impl Executor {
 
     /// Adds the operator's way out to the reason why a replica cannot be promoted.
     async fn with_failed_transaction(&self, frozen: FrozenState) -> FrozenState {
-        let (Some(Ineligible::For(reason)), Some(binlog)) = (&frozen.unfit, self.engine.binlog_replication()) else {
+        // A restarted MariaDB server looks drained. The failure of its replay has marked it for a reclone.
+        let is_suspect =
+            matches!(frozen.unfit, Some(Ineligible::For(_))) || self.shared.status().0.problems().has(Reason::RecloneNeeded);
+        let Some(binlog) = self.engine.binlog_replication().filter(|_| is_suspect) else { return frozen };
+        let Ok(Some(FailedTransaction { id, error, .. })) = binlog.failed_transaction(self.timeout()).await else {
             return frozen;
         };
-        let Ok(Some(failed)) = binlog.failed_transaction(self.timeout()).await else { return frozen };
-        let reason = format!(
-            "{reason}; `regentctl skip-transaction {} {}` passes over it",
-            self.shared.name_of(self.shared.me),
-            failed.id
-        );
+        let (cause, name) = (frozen.unfit.clone().map_or(error, String::from), self.shared.name_of(self.shared.me));
+        let reason = format!("{cause}; `regentctl skip-transaction {name} {id}` passes over it");
         FrozenState { unfit: Some(Ineligible::For(reason)), ..frozen }
     }
 
