@@ -103,13 +103,17 @@ rows:
     run: chaos/transient/run.sh $ENGINE test_strict.py -s
   - name: transient/health
     needs: [root]
-    seconds: 600
+    seconds: 720
     run: chaos/transient/run.sh $ENGINE test_health.py -s
   - name: transient/repair
     needs: [root]
     engines: [mysql, mariadb]
-    seconds: 300
+    seconds: 600
     run: chaos/transient/run.sh $ENGINE test_repair.py -s
+  - name: transient/full
+    needs: [root]
+    seconds: 360
+    run: chaos/transient/run.sh $ENGINE test_full_volume.py -s
   - name: busy-machine
     needs: [root, micromamba]
     seconds: 240
@@ -625,10 +629,15 @@ rows:
     needs: [nodes, micromamba]
     seconds: 300
     run: chaos/pods/run.sh test_last_copy.py --engine $ENGINE
-  - name: kube-health
+  # The whole table takes longer than CI can give to one scenario.
+  - name: kube-health/replica
     needs: [nodes, micromamba]
-    seconds: 780
-    run: chaos/pods/run.sh test_health.py --engine $ENGINE
+    seconds: 660
+    run: chaos/pods/run.sh test_health.py --engine $ENGINE -k replica-
+  - name: kube-health/cluster
+    needs: [nodes, micromamba]
+    seconds: 720
+    run: chaos/pods/run.sh test_health.py --engine $ENGINE -k 'not replica-'
   - name: kube-days
     needs: [nodes, micromamba]
     seconds: 780

@@ -132,7 +132,7 @@ class Surfaces:
             sync, why_not = row[header.index("SYNC") :][:3], row[header.index("WHY NOT") :].strip()
             claim = functools.partial(Claim, source=self.asked, words=" ".join(row.split()), needs_report=name != self.asked)
             yield claim("list: SYNC", name, "current_replica", sync == "yes")
-            yield claim("list: WHY NOT", name, "healthy", bool(row) and not why_not)
+            yield claim("list: WHY NOT", name, "healthy", bool(row) and not why_not and "(unknown)" not in row)
 
     def list_json(self) -> Iterator[Claim]:
         return self._view("list -o json", output_of(self.platform.ctl("list", "-o", "json"))[1], self.asked)
@@ -148,7 +148,9 @@ class Surfaces:
             words = "; ".join(f"{one['status']}: {one['message']}" for one in found)
             return Claim(f"doctor: {check}", subject, fact, is_green, self.asked, words, needs_report=True)
 
-        yield claim("primary", CLUSTER, "serving")
+        # It asks the primary's own agent, and says `unknown` without an answer.
+        is_unknown = any((one["check"], one["status"]) == ("primary", "unknown") for one in findings)
+        yield claim("primary", CLUSTER, "serving_and_heard" if is_unknown else "serving")
         yield claim("failover", CLUSTER, "can_fail_over", green=("ok",))
         yield claim("backups", CLUSTER, "archiving")
         for name in self.truth.names:

@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
@@ -123,7 +124,7 @@ class Target:
         try:
             yield
         finally:
-            self.platform.known.remove((state, self.member.name))
+            self.platform.known.discard((state, self.member.name))
 
     def remember(self) -> None:
         """Regent warns of repeated failures for ten minutes, which is the rest of the table."""
@@ -234,8 +235,14 @@ def server_crashes_three_times(target: Target) -> Iterator[None]:
     target.remember()
     for _ in range(3):
         crash()
-    with target.known_as("unfit"):
-        yield
+    # Regent trusts it again after a minute, even if a slow machine makes the row last longer.
+    pardon = threading.Timer(58, target.platform.known.discard, [("unfit", target.member.name)])
+    pardon.start()
+    try:
+        with target.known_as("unfit"):
+            yield
+    finally:
+        pardon.cancel()
 
 
 def receiver_stopped(target: Target) -> Fault:

@@ -204,6 +204,7 @@ def _cluster_facts(members: list[Facts], serving: bool, seen: set[str]) -> Facts
     has_sick_replica = any(member["primary"] is False and member["healthy"] is False for member in members)
     return {
         "serving": serving,
+        "serving_and_heard": of_any("primary"),
         "quorum": any(member["reachable"] for member in members),
         "redundant": of_all("has_all_data"),
         "complete": serving and of_all("has_all_data"),
