@@ -1,4 +1,4 @@
-"""Fails if production code decides by Regent's own wording, or reads reason codes from text outside the places where text arrives."""
+"""Fails if production code decides by Regent's own wording, or reads reason codes from text outside the listed files."""
 
 import re
 import sys

@@ -1,20 +1,20 @@
 """MySQL and MariaDB replicas that cannot apply or read their data are repaired, and known hazards are named."""
 
-import itertools
 import json
 import os
 import re
-import shutil
 import signal
 import time
+from contextlib import contextmanager
 
 import pytest
-from commands import run, step, wait_for, wait_for_answer
+from commands import error_of, run, step, wait_for, wait_for_answer
 from host_cluster import open_session, started
 from machine import ENGINE
 
 # `innodb_strict_mode` is not replicated, so each replica refuses this table.
 UNREPLAYABLE = "SET innodb_strict_mode = 0; CREATE TABLE legacy (id int PRIMARY KEY) KEY_BLOCK_SIZE = 3;"
+LATER_ROWS = "INSERT INTO written VALUES (2); INSERT INTO written VALUES (31337);"
 ROWS = "SELECT n FROM written ORDER BY n"
 LAST_ROW = (31337).to_bytes(4, "little")
 
@@ -33,27 +33,58 @@ def member(cluster, host):
     return cluster.view()["members"][host.number - 1]
 
 
-def test_replicas_are_recloned_after_an_unforeseen_applier_error(cluster):
+def test_replicas_are_recloned_after_unforeseen_applier_errors_and_remember_them(cluster):
     primary = cluster.wait_healthy()
-    cluster.admin_sql(primary, UNREPLAYABLE + "INSERT INTO legacy VALUES (7);")
-    for host in cluster.hosts:
-        wait_for("the new table", lambda host=host: cluster.client(host).sql("SELECT id FROM legacy") == "7", 120)
-    assert cluster.wait_healthy() == primary
+    # The name of the last table must not pass for a reason code.
+    for table in ("legacy", "older", "`[MemberUnreachable]`"):
+        cluster.admin_sql(primary, UNREPLAYABLE.replace("legacy", table) + f"INSERT INTO {table} VALUES (7);")
+        for host in cluster.hosts:
+            wait_for_answer("7", lambda host=host, table=table: cluster.client(host).sql(f"SELECT id FROM {table}"))
+        assert cluster.wait_healthy() == primary
+    name = next(host.name for host in cluster.hosts if host != primary)
+    wait_for(
+        "the count", lambda: f"{name}: the data were recloned 3 times in 60 minutes [RecloneRepeated]" in cluster.ctl("list")
+    )
+    alerts = "Replica unhealthy|All replicas are healthy again"
+    # Longer than it takes to resolve an alert.
+    time.sleep(3)
+    wait_for("a lasting alert", lambda: re.findall(alerts, cluster.ctl("events"))[-1] == "Replica unhealthy", 60)
+    events = cluster.ctl("events")
+    assert f"On {name}, the applier stopped: " in events and f"On {name}, the data were recloned: " in events, events
+    assert "[MemberUnreachable]" not in events, events
 
 
-@pytest.mark.parametrize("restarted", [False, True])
-def test_forced_failover_passes_over_what_no_replica_can_apply(cluster, restarted):
+def test_table_is_checked_soon_after_ddl_has_rebuilt_it(cluster):
     primary = cluster.wait_healthy()
-    successor, other = replicas = [host for host in cluster.hosts if host != primary]
+    cluster.client(primary).sql("CREATE TABLE `u-1` (id int PRIMARY KEY); INSERT INTO `u-1` VALUES (1), (2)")
+    replicas = [host for host in cluster.hosts if host != primary]
+    for host in replicas:
+        cluster.ctl("verify", host.name, "--wait", "60s")
+    # MySQL refuses such a default, so there the rows differ beforehand.
+    column = "char(36) NOT NULL DEFAULT (UUID())" if ENGINE == "mariadb" else "int NOT NULL DEFAULT 0"
+    if ENGINE == "mysql":
+        for host in replicas:
+            unlogged = "SET GLOBAL super_read_only = OFF; SET sql_log_bin = 0; INSERT INTO `u-1` VALUES (@@server_id + 10);"
+            cluster.admin_sql(host, unlogged + "SET GLOBAL super_read_only = ON")
+    cluster.client(primary).sql(f"ALTER TABLE `u-1` ADD token {column}, ALGORITHM = COPY")
+    wait_for("the difference", lambda: "app.u-1 differs from the primary's" in cluster.ctl("list"), 60)
+
+
+@contextmanager
+def primary_lost_after(cluster, statements, restarted):
+    """Both replicas have received `statements`, and have stopped at the first."""
+    primary = cluster.wait_healthy()
+    replicas = [host for host in cluster.hosts if host != primary]
     cluster.client(primary).sql("INSERT INTO written VALUES (1)")
     clients = "SHOW STATUS LIKE 'Rpl_semi_sync_%_clients'"
     wait_for("two acknowledging replicas", lambda: cluster.admin_sql(primary, clients).endswith("\t2"))
     # Without their agents, the replicas still acknowledge, and no reclone begins.
     for host in replicas:
         host.kill("agent")
-    cluster.admin_sql(primary, UNREPLAYABLE + "INSERT INTO written VALUES (2); INSERT INTO written VALUES (31337);")
+    cluster.admin_sql(primary, statements)
+    last = LAST_ROW if "31337" in statements else b"legacy"
     for host in replicas:
-        wait_for("the last row", lambda host=host: LAST_ROW in contents((host.volume / "data").glob("relay.0*")), 5, pause=0.05)
+        wait_for("the last event", lambda host=host: last in contents((host.volume / "data").glob("relay.0*")), 5, pause=0.05)
     with primary.lost():
         for host in replicas:
             if restarted:
@@ -61,9 +92,48 @@ def test_forced_failover_passes_over_what_no_replica_can_apply(cluster, restarte
                 host.start("supervisor")
             host.start("agent")
         wait_for("a failover without a candidate", lambda: "no member can be promoted" in cluster.ctl("list", hosts=replicas), 60)
-        assert re.search(
-            rf"(?m)^ {successor.name} .*(ApplierStopped|RecloneNeeded)", listed := cluster.ctl("list", hosts=replicas)
-        ), listed
+        yield replicas
+
+
+@pytest.mark.parametrize(
+    ("restarted", "later"), [(False, True), (True, True), (False, False)], ids=["running", "restarted", "last"]
+)
+def test_operator_skips_the_transactions_that_no_replica_can_apply(cluster, restarted, later):
+    expected = ["1", "2", "4", "31337"] if later else ["1", "4"]
+    statements = UNREPLAYABLE + ("INSERT INTO legacy VALUES (7);" + LATER_ROWS if later else "")
+    with primary_lost_after(cluster, statements, restarted) as replicas:
+        successor, skipped = replicas[0], []
+
+        def ctl(*args):
+            return cluster.ctl(*args, hosts=replicas)
+
+        def advised():
+            return [gtid for gtid in re.findall(rf"skip-transaction {successor.name} (\S+)`", ctl("list")) if gtid not in skipped]
+
+        for _ in range(1 + later):
+            gtid = wait_for("the advice", advised, 30)[0]
+            assert f"stopped at {gtid}, not at 0-9-9" in error_of(
+                lambda: ctl("skip-transaction", successor.name, "0-9-9", "--yes")
+            )
+            step(ctl("skip-transaction", successor.name, gtid, "--yes"))
+            skipped.append(gtid)
+        step(ctl("failover", "--to", successor.name, "--allow-data-loss", "--yes"))
+        cluster.client(successor).sql("INSERT INTO written VALUES (4)")
+        assert cluster.client(successor).lines(ROWS) == expected
+        assert b"CREATE TABLE legacy" in contents((successor.volume / "data.unapplied-1").iterdir())
+    # The former primary has the skipped table.
+    for host in cluster.hosts:
+        wait_for_answer(expected, lambda host=host: cluster.client(host).lines("SHOW TABLES LIKE 'legacy';" + ROWS))
+    assert cluster.wait_healthy() == successor
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+def test_forced_failover_passes_over_what_no_replica_can_apply(cluster, restarted):
+    primary = cluster.wait_healthy()
+    with primary_lost_after(cluster, UNREPLAYABLE + LATER_ROWS, restarted) as replicas:
+        successor, other = replicas
+        listed = cluster.ctl("list", hosts=replicas)
+        assert re.search(rf"(?m)^ {successor.name} .*(ApplierStopped|RecloneNeeded)", listed), listed
         step(cluster.ctl("failover", "--to", successor.name, "--allow-data-loss", "--yes", hosts=replicas))
         cluster.client(successor).sql("INSERT INTO written VALUES (4)")
         promotion = cluster.view()["history"][-1]
@@ -115,43 +185,11 @@ def test_buffer_pool_size_that_the_server_does_not_take_is_reported():
     # MariaDB cannot grow the pool beyond this limit. MySQL rounds its size up to whole chunks.
     limit = {"innodb_buffer_pool_size_max": "128M"} if ENGINE == "mariadb" else {}
     with started(1, {"innodb_buffer_pool_size": "128M"} | limit) as cluster:
-        step(cluster.configure("parameters.innodb_buffer_pool_size=200M", "parameters.innodb_sync_spin_loops=40"))
+        printed = cluster.configure("parameters.innodb_buffer_pool_size=200M", "parameters.innodb_sync_spin_loops=40")
+        assert ("pending restart" if ENGINE == "mariadb" else "adjusted innodb_buffer_pool_size to 268435456") in printed
         drift = json.loads(cluster.ctl("parameters", "-o", "json"))["drift"]
         expected = {
             "mariadb": "pending restart for innodb_buffer_pool_size",
             "mysql": "innodb_buffer_pool_size is set to 200M, but the server runs with 268435456",
         }
         assert [one["message"] for one in drift] == [expected[ENGINE]]
-
-
-def test_binlogs_are_purged_before_they_fill_the_volume_unless_a_member_needs_them():
-    with started(3, volume_size="1g") as cluster:
-        cluster.create_big_table()
-        primary = cluster.wait_healthy()
-        replica, other = (host for host in cluster.hosts if host != primary)
-
-        def write_binlog(until):
-            """Each statement writes about 70 MB."""
-            for _ in range(40):
-                if until():
-                    return
-                cluster.client(primary).sql("UPDATE big SET w = reverse(w)")
-                wait_for("a current replica", lambda: member(cluster, other)["lag_ms"] == 0)
-            raise AssertionError("the binlog does not grow as expected")
-
-        def oldest():
-            return cluster.admin_sql(primary, "SHOW BINARY LOGS").split()[0]
-
-        first, inode = oldest(), (replica.volume / "data").stat().st_ino
-        with replica.all_killed():
-            write_binlog(lambda: shutil.disk_usage(primary.volume).free < 200 << 20)
-            # Longer than the pause between two purges.
-            time.sleep(7)
-            assert oldest() == first
-        wait_for("a purge", lambda: oldest() != first)
-        rounds = itertools.count()
-        write_binlog(lambda: next(rounds) == 8)
-        assert cluster.wait_healthy() == primary and (replica.volume / "data").stat().st_ino == inode
-        wait_for_answer(
-            cluster.client(primary).sql("CHECKSUM TABLE big"), lambda: cluster.client(replica).sql("CHECKSUM TABLE big")
-        )

@@ -247,7 +247,7 @@ impl Reason {
 
     /// The reason with this stable name, if this release knows it.
     #[must_use]
-    pub fn from_code(code: &str) -> Option<Self> {
+    pub(crate) fn from_code(code: &str) -> Option<Self> {
         Self::CATALOG.iter().map(|(reason, ..)| *reason).find(|reason| reason.code() == code)
     }
 

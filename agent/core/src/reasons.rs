@@ -81,7 +81,7 @@ impl MemberView {
 
     /// The reason that `why_not` names first.
     #[must_use]
-    pub fn main_problem(&self) -> Option<Reason> {
+    pub(crate) fn main_problem(&self) -> Option<Reason> {
         Reason::of(&self.why_not)
     }
 

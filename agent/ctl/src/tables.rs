@@ -3,7 +3,7 @@
 use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table};
 use regent_core::backup::BaseStatus;
-use regent_core::health::Health;
+use regent_core::health::{Answer, Health};
 use regent_core::message::{Role, ServerStatus};
 use regent_core::serving::Serving;
 use regent_core::state::{HistoryEntry, Outcome, Phase, SyncMode};
@@ -222,7 +222,14 @@ fn member_row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
         (None, None) => String::new(),
     };
     let has_no_status = view.leader.is_none() && member.server == ServerStatus::Unknown && member.why_not.is_empty();
-    let parts = [member.standing.as_str(), if has_no_status { "no status without a Raft leader" } else { &member.why_not }];
+    let why_not = match Health::of(member, view).has_all_data {
+        _ if has_no_status => "no status without a Raft leader".to_owned(),
+        Answer::No(reason) if member.why_not.is_empty() && member.standing.is_empty() && member.role != Role::Witness => {
+            reason.tag("not a current copy")
+        }
+        _ => member.why_not.clone(),
+    };
+    let parts = [member.standing.as_str(), &why_not];
     let mut reason = parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ");
     if let Some(progress) = member.reclone_progress {
         reason = format!("copying, {:.0} %  {reason}", progress * 100.0).trim_end().to_owned();

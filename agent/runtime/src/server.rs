@@ -17,6 +17,6 @@ pub(crate) mod primary_probe;
 pub(crate) mod probes;
 pub(crate) mod reachability;
 pub(crate) mod scheduled_events;
-pub(crate) mod skip;
 mod stuck_commits;
+pub(crate) mod unapplied;
 pub(crate) mod verify;

@@ -71,8 +71,6 @@ pub(crate) struct Shared {
     pub(crate) incidents: crate::server::incidents::Incidents,
     /// The replicas and consumers that have streamed from this server.
     pub(crate) log_readers: watch::Sender<crate::data::log_readers::Sightings>,
-    /// The transaction that an operator wants skipped, until a freeze has dealt with it.
-    pub(crate) skip_request: watch::Sender<Option<crate::server::skip::SkipRequest>>,
     /// See [`regent_engine::traits::Health::schema_hazards`].
     pub(crate) schema_hazards: watch::Sender<Vec<String>>,
     /// Set if the server is older than its data, and no reclone will fix that.
@@ -234,6 +232,7 @@ impl Shared {
     }
 
     pub(crate) fn record_reclone(&self) {
+        self.reported_transaction.send_replace(String::new());
         self.has_old_data.store(true, Ordering::Relaxed);
         self.record_rejoin("reclone");
     }

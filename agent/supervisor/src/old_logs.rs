@@ -1,6 +1,6 @@
 //! Deletes old binlogs or WAL segments without the server's help. On a full volume, the server cannot start, or hangs in a purge.
 //!
-//! This module keeps what the server itself needs for its crash recovery and its replication slots. The agent decides what the
+//! This module keeps what the server itself needs for its crash recovery and for users' replication slots. The agent decides what the
 //! other members, the archive and CDC consumers need.
 
 use std::io::{self, Read as _};
@@ -141,7 +141,7 @@ fn old_segments(data_dir: &Path) -> Result<OldLogs, Error> {
     let archived_through = segments.iter().rposition(|(name, _)| has(name, "done") || has(name, "ready"));
     let unarchived = segments.iter().take(archived_through.map_or(0, |last| last + 1)).position(|(name, _)| !has(name, "done"));
     segments.truncate(unarchived.unwrap_or(usize::MAX).min(SEGMENTS_MAX));
-    let files = segments.into_iter().map_while(|(name, (high, low))| {
+    let files = segments.into_iter().map_while(|(name, [high, low])| {
         let end = (u64::from(high) << 32) + (u64::from(low) + 1) * bytes;
         // The record before the checkpoint may begin in the previous segment.
         (end + bytes <= needed_from).then(|| OldLog { name: format!("pg_wal/{name}"), bytes, end: LogPoint::Lsn(end) })
@@ -156,11 +156,16 @@ fn slot_positions(data_dir: &Path) -> Result<Vec<u64>, Error> {
     for slot in fs::read_dir(&slots).map_err(Error::path("read", &slots))? {
         let slot = slot.map_err(Error::path("read", &slots))?.path();
         // The server discards `NAME.tmp`, which is a slot that it has not finished creating or dropping.
-        if slot.extension().is_none() {
+        if slot.extension().is_none() && !slot.file_name().and_then(|name| name.to_str()).is_some_and(is_regents_slot) {
             positions.extend(Some(read_lsn(&slot.join("state"), RESTART_LSN_OFFSET)?).filter(|lsn| *lsn != 0));
         }
     }
     Ok(positions)
+}
+
+/// The agent knows what the archive and the members need. On a replica, the files of their slots can be minutes behind.
+fn is_regents_slot(name: &str) -> bool {
+    name == "regent_archive" || name.strip_prefix("regent_m").is_some_and(|id| id.parse::<u64>().is_ok())
 }
 
 fn archive_status(data_dir: &Path, segment: &str, status: &str) -> PathBuf {
@@ -230,6 +235,7 @@ mod tests {
         (0..8).for_each(|number| put(&format!("pg_wal/{}", segment(number)), &[0; 100]));
         put("PG_VERSION", b"17");
         put("global/pg_control", &lsn(REDO_OFFSET, 550));
+        put("pg_replslot/regent_archive/state", &lsn(RESTART_LSN_OFFSET, 1));
         put("pg_replslot/unused/state", &lsn(RESTART_LSN_OFFSET, 0));
         assert_eq!(names(dir.path()), old(4));
         put("pg_replslot/orders/state", &lsn(RESTART_LSN_OFFSET, 420));

@@ -113,8 +113,8 @@ pub(crate) fn timelines_with_wal(pg_wal: &Path) -> Result<BTreeSet<u32>, Error> 
 }
 
 /// The names of the segments with the two halves of their numbers, lowest first.
-pub(crate) fn segments_by_position(pg_wal: &Path) -> Result<Vec<(String, (u32, u32))>, Error> {
-    let mut segments: Vec<_> = list(pg_wal)?.0.iter().map(|segment| (segment.to_string(), (segment.high, segment.low))).collect();
+pub(crate) fn segments_by_position(pg_wal: &Path) -> Result<Vec<(String, [u32; 2])>, Error> {
+    let mut segments: Vec<_> = list(pg_wal)?.0.iter().map(|segment| (segment.to_string(), [segment.high, segment.low])).collect();
     segments.sort_by_key(|(_, number)| *number);
     Ok(segments)
 }

@@ -15,6 +15,8 @@ use super::queue::Key;
 use super::trust::Trust;
 
 const PERIOD: Duration = Duration::from_secs(1);
+/// Each poll costs a TLS handshake, so many clusters are polled less often.
+const PAUSE_PER_CLUSTER: Duration = Duration::from_millis(20);
 const CONCURRENCY: usize = 64;
 /// Every cluster is reconciled once a minute, so one that was not has been deleted.
 const FORGET_AFTER: Duration = Duration::from_secs(180);
@@ -54,7 +56,8 @@ impl Poller {
     pub(crate) fn changes(self: Arc<Self>) -> impl Stream<Item = Key> + Send {
         stream::repeat(self)
             .then(|poller| async move {
-                tokio::time::sleep(PERIOD).await;
+                let count = u32::try_from(poller.lock().len()).unwrap_or(u32::MAX);
+                tokio::time::sleep(PERIOD.max(PAUSE_PER_CLUSTER * count)).await;
                 poller.lock().retain(|_, target| target.followed_at.elapsed() < FORGET_AFTER);
                 let keys: Vec<Key> = poller.lock().keys().cloned().collect();
                 stream::iter(keys).map(move |key| Arc::clone(&poller).poll(key)).buffer_unordered(CONCURRENCY)

@@ -57,7 +57,7 @@ pub(super) struct Channel {
     has_anonymous_backlog: bool,
     /// Time since the last event or heartbeat from the source.
     idle_ms: u64,
-    /// Whether a transaction is being received right now.
+    /// Whether a transaction is being received right now. After a full disk, the receiver sleeps in one for a minute.
     in_transfer: bool,
     /// Age of the newest transaction that is applied or being applied.
     applied_age_ms: u64,
@@ -78,7 +78,10 @@ const SEMI_SYNC_SQL: &str = "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS val
 
 const CHANNEL_SQL: &str = "SELECT c.HOST AS host, c.PORT AS port, c.USER AS user, c.SSL_CA_FILE AS source_ca, \
      CAST(c.HEARTBEAT_INTERVAL * 1000 AS UNSIGNED) AS heartbeat_ms, s.SERVICE_STATE AS receiver, \
-     s.RECEIVED_TRANSACTION_SET AS received, s.QUEUEING_TRANSACTION <> '' AS receives, s.LAST_ERROR_NUMBER AS receiver_errno, s.LAST_ERROR_MESSAGE AS receiver_error, \
+     s.RECEIVED_TRANSACTION_SET AS received, \
+     (s.QUEUEING_TRANSACTION <> '' AND NOT ((SELECT t.PROCESSLIST_STATE FROM performance_schema.threads t \
+       WHERE t.THREAD_ID = s.THREAD_ID) <=> 'Waiting for disk space')) AS receives, \
+     s.LAST_ERROR_NUMBER AS receiver_errno, s.LAST_ERROR_MESSAGE AS receiver_error, \
      a.SERVICE_STATE AS applier, ac.DESIRED_DELAY AS delay_s, ac.ASSIGN_GTIDS_TO_ANONYMOUS_TRANSACTIONS_VALUE AS counts_as, \
      GREATEST(0, TIMESTAMPDIFF(MICROSECOND, GREATEST(s.LAST_HEARTBEAT_TIMESTAMP, \
        s.LAST_QUEUED_TRANSACTION_END_QUEUE_TIMESTAMP), NOW(6)) DIV 1000) AS silent_ms, \

@@ -15,7 +15,7 @@ mod node;
 mod pool_dump;
 
 use async_trait::async_trait;
-pub(crate) use catalog::{MARIADB_TABLE_NAME, split_name};
+pub(crate) use catalog::{TABLE_NAME, split_name};
 use regent_core::EngineKind;
 
 use super::session::{Call, PersistentConnection, Target};

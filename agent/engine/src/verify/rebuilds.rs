@@ -7,7 +7,7 @@ use tokio::sync::Mutex;
 use crate::EngineError;
 use crate::mysql_family::clients::process_list;
 use crate::mysql_family::session::{Call, Target};
-use crate::mysql_family::warming::{MARIADB_TABLE_NAME, split_name};
+use crate::mysql_family::warming::{TABLE_NAME, split_name};
 
 /// Further tables wait for the next full pass.
 const TABLES_MAX: usize = 1000;
@@ -34,15 +34,14 @@ impl Rebuilds {
         if seen.is_some_and(|(counted, _)| counted == count) || (seen.is_some() && sql.row(call, &running).await?.is_some()) {
             return Ok(Vec::new());
         }
-        let (name, tables) = match self.kind {
-            EngineKind::Mariadb => (MARIADB_TABLE_NAME, "information_schema.innodb_sys_tables"),
-            _ => ("name", "information_schema.innodb_tables"),
-        };
+        let sys = if self.kind == EngineKind::Mariadb { "sys_" } else { "" };
+        let tables = format!("information_schema.innodb_{sys}tables");
         let highest = sql.row(call, &format!("SELECT MAX(table_id) AS id FROM {tables}")).await?.and_then(|row| row.number("id"));
         let highest = highest.unwrap_or(0);
         let after = seen.map_or(highest, |(_, highest)| highest);
-        let rows =
-            sql.rows(call, &format!("SELECT {name} AS name FROM {tables} WHERE table_id > {after} LIMIT {TABLES_MAX}")).await?;
+        let rows = sql
+            .rows(call, &format!("SELECT {TABLE_NAME} AS name FROM {tables} WHERE table_id > {after} LIMIT {TABLES_MAX}"))
+            .await?;
         *seen = Some((count, highest));
         let names = rows
             .iter()

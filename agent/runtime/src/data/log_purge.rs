@@ -49,13 +49,17 @@ impl Prober {
     /// Returns the bytes that it has freed.
     async fn purge(&self, volume: VolumeView) -> Result<u64, EngineError> {
         let (missing, is_full) = (missing_bytes(self.engine.kind(), volume), volume.free_bytes < FULL_BELOW);
-        let is_usable = self.shared.server_up.load(Ordering::Relaxed) && !is_full;
-        if let Some(wal) = self.engine.wal_retention().filter(|_| is_usable) {
-            wal.checkpoint_beyond(volume.free_bytes.max(FULL_BELOW), TIMEOUT).await?;
+        let is_up = self.shared.server_up.load(Ordering::Relaxed);
+        // A primary would panic if its checkpoint's record did not fit.
+        let may_checkpoint = is_up && !(is_full && self.shared.serving.load(Ordering::Relaxed));
+        if let Some(wal) = self.engine.wal_retention().filter(|_| may_checkpoint)
+            && let Err(error) = wal.checkpoint_beyond(volume.free_bytes.max(FULL_BELOW), TIMEOUT).await
+        {
+            tracing::debug!(%error, "Cannot write a checkpoint");
         }
         let Some(readers) = Readers::gather(&self.shared).await else { return Ok(0) };
         let is_spare = |end: &Position| readers.have(end);
-        if let Some(binlog) = self.engine.binlog_replication().filter(|_| is_usable) {
+        if let Some(binlog) = self.engine.binlog_replication().filter(|_| is_up && !is_full) {
             return binlog.purge_binlogs(missing, &is_spare, TIMEOUT).await;
         }
         let logs = old_logs(&self.shared).await?;

@@ -298,7 +298,6 @@ fn new_shared(
         crash_reason: watch::Sender::default(),
         incidents: crate::server::incidents::Incidents::default(),
         log_readers: watch::Sender::default(),
-        skip_request: watch::Sender::default(),
         schema_hazards: watch::Sender::default(),
         downgrade_warning: watch::Sender::default(),
         unreachable_reason: watch::Sender::default(),

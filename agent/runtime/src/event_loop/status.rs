@@ -61,6 +61,7 @@ impl Runtime {
         report.warnings.extend(self.shared.db_tls.warnings());
         report.warnings.extend(self.shared.downgrade_warning.borrow().clone());
         report.warnings.extend(self.shared.schema_hazards.borrow().iter().filter(|_| self.member.is_serving()).cloned());
+        report.warnings.extend(crate::server::unapplied::advice(&self.shared));
         report.warnings.extend(self.shared.cdc.warnings());
         report.warnings.extend(regent_node::pod::ownership::warning(&self.shared.agent_dir));
         report.warnings.extend(self.shared.client_rules.warning(self.member.state(), self.member.is_serving()));

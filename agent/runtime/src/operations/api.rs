@@ -160,7 +160,7 @@ impl regent_api::Operations for OperationsApi {
             "/configuration" => Box::pin(async move { change::run(&shared, parse(body)?, &actor, has_host_access).await }),
             "/restart" => Box::pin(async move { restart::request::run(&shared, parse(body)?).await }),
             "/fencing" => Box::pin(async move { fencing::confirm(&shared, parse(body)?).await }),
-            "/skip-transaction" => Box::pin(async move { crate::server::skip::request(&shared, parse(body)?).await }),
+            "/skip-transaction" => Box::pin(async move { crate::server::unapplied::skip(&shared, parse(body)?).await }),
             declared::PATH if !has_host_access => return Err(host_access_error("creating users")),
             declared::PATH => Box::pin(async move { user_accounts::declare(&shared, parse(body)?).await }),
             _ => return self.kill(&body).await,

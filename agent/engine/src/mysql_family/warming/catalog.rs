@@ -8,9 +8,8 @@ use crate::mysql_family::session::{Call, Row, Session, identifier, literal};
 use crate::warming::STEP_TIMEOUT;
 
 const MYSQL_SPACES: &str = "SELECT space, name, path FROM information_schema.innodb_tablespaces_brief";
-/// Decodes the name of a table in `innodb_sys_tables`.
-pub(crate) const MARIADB_TABLE_NAME: &str =
-    "CONVERT(CAST(REPLACE(REPLACE(name, '/', '@002f'), '#', '@0023') AS BINARY) USING filename)";
+/// Decodes the name of a table in InnoDB's list of tables.
+pub(crate) const TABLE_NAME: &str = "CONVERT(CAST(REPLACE(REPLACE(name, '/', '@002f'), '#', '@0023') AS BINARY) USING filename)";
 /// MySQL lists no indexes of partitions. It creates the clustered index's root on this page.
 const FIRST_ROOT: u32 = 4;
 
@@ -35,9 +34,8 @@ struct Root<'a> {
 pub(super) async fn indexes(session: &mut Session, kind: EngineKind, spaces: &[u32]) -> Result<Vec<Index>, EngineError> {
     let call = Call::new("list the cached indexes", STEP_TIMEOUT);
     let ids = spaces.iter().fold("NULL".to_owned(), |ids, space| ids + &format!(", {space}"));
-    let mariadb_spaces = format!(
-        "SELECT space, CONCAT(name, '.ibd') AS path, {MARIADB_TABLE_NAME} AS name FROM information_schema.innodb_sys_tables"
-    );
+    let mariadb_spaces =
+        format!("SELECT space, CONCAT(name, '.ibd') AS path, {TABLE_NAME} AS name FROM information_schema.innodb_sys_tables");
     let (tables, sys) = if kind == EngineKind::Mariadb { (mariadb_spaces.as_str(), "sys_") } else { (MYSQL_SPACES, "") };
     let tables = session.rows(&call, &format!("{tables} WHERE space_type = 'Single' AND space IN ({ids})")).await?;
     let roots = format!("SELECT space, name, page_no, type FROM information_schema.innodb_{sys}indexes WHERE space IN ({ids})");
