@@ -108,7 +108,7 @@ rows:
   - name: transient/repair
     needs: [root]
     engines: [mysql, mariadb]
-    seconds: 600
+    seconds: 540
     run: chaos/transient/run.sh $ENGINE test_repair.py -s
   - name: transient/full
     needs: [root]

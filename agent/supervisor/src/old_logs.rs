@@ -136,10 +136,9 @@ fn old_segments(data_dir: &Path) -> Result<OldLogs, Error> {
     let mut segments = wal::segments_by_position(&data_dir.join("pg_wal"))?;
     let bytes = segments.iter().map(|(name, _)| size(&data_dir.join("pg_wal").join(name))).max().unwrap_or(0);
     let total_bytes = bytes * segments.len() as u64;
-    // A segment without a status is due for `archive_command` if a later one has a status.
-    let has = |name: &str, status| archive_status(data_dir, name, status).exists();
-    let archived_through = segments.iter().rposition(|(name, _)| has(name, "done") || has(name, "ready"));
-    let unarchived = segments.iter().take(archived_through.map_or(0, |last| last + 1)).position(|(name, _)| !has(name, "done"));
+    // With `archive_mode`, a segment without a status is due too: its `.ready` file may not have fitted on the volume.
+    let (has, archives) = (|name: &str, status| archive_status(data_dir, name, status).exists(), may_archive(data_dir)?);
+    let unarchived = segments.iter().position(|(name, _)| has(name, "ready") || (archives && !has(name, "done")));
     segments.truncate(unarchived.unwrap_or(usize::MAX).min(SEGMENTS_MAX));
     let files = segments.into_iter().map_while(|(name, [high, low])| {
         let end = (u64::from(high) << 32) + (u64::from(low) + 1) * bytes;
@@ -147,6 +146,18 @@ fn old_segments(data_dir: &Path) -> Result<OldLogs, Error> {
         (end + bytes <= needed_from).then(|| OldLog { name: format!("pg_wal/{name}"), bytes, end: LogPoint::Lsn(end) })
     });
     Ok(OldLogs { files: files.collect(), held: Some(LogPoint::Lsn(redo)), total_bytes })
+}
+
+/// Whether a configuration file, or the last command line, turns `archive_mode` on.
+fn may_archive(data_dir: &Path) -> Result<bool, Error> {
+    let entries = fs::read_dir(data_dir).map_err(Error::path("read", data_dir))?;
+    let files = entries.filter_map(|entry| Some(entry.ok()?.path()));
+    let mut files = files.filter(|path| path.extension().is_some_and(|end| end == "conf" || end == "opts"));
+    let turns_on = |line: &str| {
+        let value = line.split('#').next().and_then(|setting| setting.split_once("archive_mode"));
+        value.is_some_and(|(_, value)| !value.trim_start_matches([' ', '=', '\'']).starts_with("off"))
+    };
+    Ok(files.any(|path| fs::read_to_string(path).is_ok_and(|text| text.lines().any(turns_on))))
 }
 
 /// The `restart_lsn` of each slot that has one. The server's own values are never behind those in its files.
@@ -242,6 +253,9 @@ mod tests {
         assert_eq!(names(dir.path()), old(3));
         put(&format!("pg_wal/archive_status/{}.done", segment(0)), b"");
         put(&format!("pg_wal/archive_status/{}.ready", segment(2)), b"");
+        put("postgresql.conf", b"#archive_mode = on\narchive_mode = 'off'");
+        assert_eq!(names(dir.path()), old(2));
+        put("postgresql.auto.conf", b"archive_mode = 'on'");
         assert_eq!(names(dir.path()), old(1));
         put("backup_label", b"");
         assert_eq!(names(dir.path()), old(0));

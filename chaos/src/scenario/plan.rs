@@ -19,8 +19,8 @@ pub fn plan<'a>(table: &'a Table, seed: u64, changed_paths: &[String]) -> Vec<Ca
     let (mandatory, mut optional): (Vec<_>, Vec<_>) =
         shuffled.into_iter().partition(|case| table.always.iter().any(|name| name == case.row.scenario()));
 
-    // A long case fits only if it comes first, and only into a run without the chart tests, so it gets three chances.
-    if let Some(first) = optional.get_mut(..3) {
+    // A long case fits only if it comes first, and only into a run without the chart tests, so it gets four chances.
+    if let Some(first) = optional.get_mut(..4) {
         first.sort_by_key(|case| Reverse(case.row.seconds));
     }
 

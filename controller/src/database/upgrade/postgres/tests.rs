@@ -159,7 +159,7 @@ fn upgrade_rolls_out_to_all_pods_and_old_binaries_are_removed_with_the_old_data(
     database.spec.version = Some("18".to_owned());
     set_restore_report(&mut observed, RestoreStatus { over: true, ..RestoreStatus::default() });
     reconcile(&mut database, &mut observed);
-    assert_eq!(rollout_state(&observed), ("18", 2, false));
+    assert_eq!(rollout_state(&observed), ("18", 3, false), "the last pod has the primary, which moves first");
     assert_eq!(reconcile(&mut database, &mut observed).0.status.upgrade, None);
 }
 
@@ -183,7 +183,7 @@ fn undone_upgrade_does_not_restart_and_image_rollback_waits_for_replicas() {
     assert_eq!(rollout_state(&observed), ("18", 2, true));
     sync_replicas(&mut observed);
     reconcile(&mut database, &mut observed);
-    assert_eq!(rollout_state(&observed), ("17", 2, false));
+    assert_eq!(rollout_state(&observed), ("17", 3, false), "the last pod has the primary, which moves first");
 }
 
 #[test]
