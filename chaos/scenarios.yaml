@@ -103,13 +103,22 @@ rows:
     run: chaos/transient/run.sh $ENGINE test_strict.py -s
   - name: transient/health
     needs: [root]
-    seconds: 720
-    run: chaos/transient/run.sh $ENGINE test_health.py -s
+    seconds: 360
+    run: chaos/transient/run.sh $ENGINE test_health.py -s -k replica-
+  - name: transient/health-cluster
+    needs: [root]
+    seconds: 360
+    run: chaos/transient/run.sh $ENGINE test_health.py -s -k 'not replica-'
   - name: transient/repair
     needs: [root]
     engines: [mysql, mariadb]
-    seconds: 540
-    run: chaos/transient/run.sh $ENGINE test_repair.py -s
+    seconds: 300
+    run: chaos/transient/run.sh $ENGINE test_repair.py -s -k 'not no_replica_can_apply'
+  - name: transient/unapplied
+    needs: [root]
+    engines: [mysql, mariadb]
+    seconds: 300
+    run: chaos/transient/run.sh $ENGINE test_repair.py -s -k no_replica_can_apply
   - name: transient/full
     needs: [root]
     seconds: 360
