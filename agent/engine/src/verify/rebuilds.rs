@@ -34,24 +34,35 @@ impl Rebuilds {
         if seen.is_some_and(|(counted, _)| counted == count) || (seen.is_some() && sql.row(call, &running).await?.is_some()) {
             return Ok(Vec::new());
         }
-        let sys = if self.kind == EngineKind::Mariadb { "sys_" } else { "" };
-        let tables = format!("information_schema.innodb_{sys}tables");
+        let (name, tables) = match self.kind {
+            EngineKind::Mariadb => (TABLE_NAME, "information_schema.innodb_sys_tables"),
+            _ => ("name", "information_schema.innodb_tables"),
+        };
+        let decoded = |name: &str| if self.kind == EngineKind::Mariadb { name.to_owned() } else { unescape(name) };
         let highest = sql.row(call, &format!("SELECT MAX(table_id) AS id FROM {tables}")).await?.and_then(|row| row.number("id"));
         let highest = highest.unwrap_or(0);
         let after = seen.map_or(highest, |(_, highest)| highest);
-        let rows = sql
-            .rows(call, &format!("SELECT {TABLE_NAME} AS name FROM {tables} WHERE table_id > {after} LIMIT {TABLES_MAX}"))
-            .await?;
+        let rows =
+            sql.rows(call, &format!("SELECT {name} AS name FROM {tables} WHERE table_id > {after} LIMIT {TABLES_MAX}")).await?;
         *seen = Some((count, highest));
         let names = rows
             .iter()
             .filter_map(|row| split_name(row.text("name")))
             .filter(|(schema, ..)| !["mysql", "sys", "regent"].contains(schema));
-        let mut tables: Vec<Table> = names
-            .map(|(schema, name, _)| Table { schema: schema.to_owned(), name: name.to_owned(), ..Table::default() })
-            .collect();
+        let mut tables: Vec<Table> =
+            names.map(|(schema, name, _)| Table { schema: decoded(schema), name: decoded(name), ..Table::default() }).collect();
         tables.sort();
         tables.dedup();
         Ok(tables)
     }
+}
+
+/// Decodes the `@002d` of a name as MySQL stores it. The server offers no function for that.
+fn unescape(name: &str) -> String {
+    let mut parts = name.split('@');
+    let start = parts.next().unwrap_or_default().to_owned();
+    parts.fold(start, |text, part| match part.get(..4).and_then(|digits| char::from_u32(u32::from_str_radix(digits, 16).ok()?)) {
+        Some(letter) => format!("{text}{letter}{}", &part[4..]),
+        None => format!("{text}@{part}"),
+    })
 }

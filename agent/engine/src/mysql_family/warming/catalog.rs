@@ -8,7 +8,7 @@ use crate::mysql_family::session::{Call, Row, Session, identifier, literal};
 use crate::warming::STEP_TIMEOUT;
 
 const MYSQL_SPACES: &str = "SELECT space, name, path FROM information_schema.innodb_tablespaces_brief";
-/// Decodes the name of a table in InnoDB's list of tables.
+/// Decodes the name of a table in MariaDB's `innodb_sys_tables`.
 pub(crate) const TABLE_NAME: &str = "CONVERT(CAST(REPLACE(REPLACE(name, '/', '@002f'), '#', '@0023') AS BINARY) USING filename)";
 /// MySQL lists no indexes of partitions. It creates the clustered index's root on this page.
 const FIRST_ROOT: u32 = 4;
