@@ -360,7 +360,9 @@ impl Replication for Mysql {
     }
 
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError> {
-        self.receive_from(upstream, &Call::new("follow", deadline)).await
+        let call = Call::new("follow", deadline);
+        let follow = Box::pin(self.receive_from(upstream, &call));
+        crate::mysql_family::follow_lock::holding(EngineKind::Mysql, &self.control, &call, follow).await
     }
 
     async fn pause_receiver(&self, deadline: Duration) -> Result<(), EngineError> {

@@ -14,6 +14,7 @@ pub(crate) mod dump;
 pub(crate) mod events;
 pub(crate) mod exact_json;
 pub(crate) mod external_files;
+pub(crate) mod follow_lock;
 pub(crate) mod holders;
 pub(crate) mod keyless_tables;
 pub(crate) mod lock_diagnosis;

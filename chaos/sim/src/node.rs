@@ -30,6 +30,8 @@ pub struct Node {
     pub disk_busy_until: Micros,
     /// The factor by which disk writes are slowed.
     pub disk_slowdown: u64,
+    /// The agent process and ID of each `Follow` operation that the server has yet to finish.
+    pub running_follows: std::collections::BTreeSet<(u64, u64)>,
     /// `None` while the supervisor is down.
     pub supervisor: Option<Supervisor>,
     /// The supervisor does nothing until then.

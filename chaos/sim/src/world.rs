@@ -261,6 +261,7 @@ fn new_node(index: usize, options: &Options, random: &mut Random, drift: u64) ->
         pending_record: None,
         disk_busy_until: 0,
         disk_slowdown: 1,
+        running_follows: std::collections::BTreeSet::new(),
         supervisor: None,
         supervisor_paused_until: 0,
         server: Server::new(engine, u32::try_from(index).unwrap_or(0) + 101),

@@ -16,6 +16,7 @@ use crate::error::{EngineError, Fault};
 use crate::examine::SourceProfile;
 use crate::failed_transaction::FailedTransaction;
 use crate::host::Host;
+use crate::mysql_family::follow_lock;
 use crate::mysql_family::profiler::MysqlProfiler;
 use crate::mysql_family::session::{APPLY_TIMEOUT, Call};
 use crate::mysql_family::{blockers, clients, lock_diagnosis, log_retention, tls};
@@ -199,6 +200,7 @@ impl Replication for Mariadb {
     ) -> Result<FrozenState, EngineError> {
         let call = Call::new("freeze", deadline);
         let mut sql = self.control(&call).await?;
+        follow_lock::wait_for_holder(EngineKind::Mariadb, &mut sql, &call).await?;
         self.replay(&mut sql, &call).await?;
         let mut frozen = receive::freeze(&mut sql, &call, catch_up_to).await?;
         // Give the system table check a short timeout and ignore its errors: a stalled disk must not disqualify a candidate.
@@ -212,13 +214,16 @@ impl Replication for Mariadb {
 
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("follow", deadline);
-        let mut sql = self.control(&call).await?;
-        self.unlock_writes(&mut sql, &call, false).await?;
-        self.replay(&mut sql, &call).await?;
-        if !self.memory_tables_open.swap(true, Ordering::Relaxed) {
-            memory_tables::open(&mut sql, &call).await;
-        }
-        receive::follow(&mut sql, &call, &self.config, upstream).await
+        let follow = Box::pin(async {
+            let mut sql = self.control(&call).await?;
+            self.unlock_writes(&mut sql, &call, false).await?;
+            self.replay(&mut sql, &call).await?;
+            if !self.memory_tables_open.swap(true, Ordering::Relaxed) {
+                memory_tables::open(&mut sql, &call).await;
+            }
+            receive::follow(&mut sql, &call, &self.config, upstream).await
+        });
+        follow_lock::holding(EngineKind::Mariadb, &self.control, &call, follow).await
     }
 
     async fn pause_receiver(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -449,7 +454,9 @@ impl BinlogReplication for Mariadb {
         // A restarted server does not know what it has received, so the next freeze must wait for the end of the replay.
         self.relay_logs_replayed.store(false, std::sync::atomic::Ordering::Relaxed);
         // The applier goes on by itself after this wait, and the status shows whether it has stopped again.
-        let _started = super::relay::replay(&mut sql, &call.within(Duration::from_secs(1))).await;
+        if let Err(error) = super::relay::replay(&mut sql, &call.within(Duration::from_secs(1))).await {
+            tracing::info!(%error, "The relay log after the skipped transaction is not fully applied yet");
+        }
         Ok(())
     }
 

@@ -38,6 +38,7 @@ impl Mysql {
     /// `skip_replica_start`.
     pub(super) async fn stop_receiving(&self, target: Option<&Position>, call: &Call) -> Result<FrozenState, EngineError> {
         let mut session = self.control(call).await?;
+        crate::mysql_family::follow_lock::wait_for_holder(EngineKind::Mysql, &mut session, call).await?;
         if let Some(Position::Mysql(target)) = target
             && !(binlog_position::has_pseudo_uuid(&target.to_string())
                 && by_position::wait_until_applied(target, &mut session, call).await?)
@@ -408,9 +409,13 @@ impl Mysql {
     pub(super) async fn commit_empty_and_resume(&self, gtid: &str, call: &Call) -> Result<(), EngineError> {
         let mut session = self.marker.lock(call).await?;
         let empty = format!("SET gtid_next = {}; BEGIN; COMMIT", literal(gtid));
-        let committed = session.run(call, &format!("STOP REPLICA; SET GLOBAL super_read_only = OFF; {empty}")).await;
-        session.run(call, "SET gtid_next = 'AUTOMATIC'; SET GLOBAL super_read_only = ON").await?;
-        committed?;
+        let restore = "SET gtid_next = 'AUTOMATIC'; SET GLOBAL super_read_only = ON";
+        // The server finishes a batch even after the call has timed out, but not after an error.
+        let batch = format!("STOP REPLICA; SET GLOBAL super_read_only = OFF; {empty}; {restore}");
+        if let Err(failed) = session.run(call, &batch).await {
+            let _restored = session.run(call, restore).await;
+            return Err(failed.into());
+        }
         Ok(session.run(call, "START REPLICA SQL_THREAD").await?)
     }
 }

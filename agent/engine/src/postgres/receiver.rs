@@ -53,6 +53,9 @@ const PAUSE_AND_RESUME: &str = "SELECT pg_wal_replay_pause(); \
 const LOGIN_TIMEOUT_S: u32 = 20;
 const TCP_TIMEOUT_MS: u32 = 5000;
 
+/// The `application_name` of the agent's session while it writes the upstream.
+const WRITER_NAME: &str = "regent_follow";
+
 /// Appended to the `application_name` of a replica that must not acknowledge commits.
 pub(super) const ASYNC_SUFFIX: &str = "_async";
 
@@ -179,11 +182,15 @@ impl Postgres {
         // `COPY` doubles backslashes, and the configuration parser unescapes them.
         let text: String = lines.iter().map(|line| format!("{}\n", line.replace('\\', "\\\\"))).collect();
         let file = literal(&path.display().to_string());
+        wait_for_earlier_writer(session).await?;
         let current = session.row(&format!("SELECT pg_read_file({file}, 0, 65536, true) AS text")).await?;
         let is_new = current.text("text") != text;
         // Always rewrite when clearing the upstream, because an abandoned call may have written the file since.
         if is_new || upstream.is_empty() {
-            reload::write(session, &path, &lines).await?;
+            session.run(&format!("SET application_name = '{WRITER_NAME}'")).await?;
+            let written = reload::write(session, &path, &lines).await;
+            let reset = session.run("RESET application_name").await;
+            written.and(reset)?;
         }
         Ok(is_new)
     }
@@ -291,6 +298,18 @@ fn as_retryable(error: EngineError) -> EngineError {
 struct ReplayBlockers {
     grace: Duration,
     blocked_since: Option<Instant>,
+}
+
+/// A stalled server runs the last statement of a dead agent late. It must not set an upstream that a failover has cleared.
+async fn wait_for_earlier_writer(session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
+    let writers = format!(
+        "SELECT pid FROM pg_stat_activity \
+         WHERE application_name = '{WRITER_NAME}' AND usename = current_user AND pid <> pg_backend_pid()"
+    );
+    while !session.rows(&writers).await?.is_empty() {
+        session.call().pause(POLL_INTERVAL, "an earlier session of the agent to end").await?;
+    }
+    Ok(())
 }
 
 impl ReplayBlockers {

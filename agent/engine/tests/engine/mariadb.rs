@@ -48,6 +48,11 @@ async fn failover_under_load_loses_no_acknowledged_write() {
 }
 
 #[tokio::test]
+async fn late_statements_of_a_dead_agent_do_not_undo_a_freeze() {
+    support::failover::check_late_start(&MARIADB, "mariadb-late-start").await;
+}
+
+#[tokio::test]
 async fn unapplied_acknowledged_rows_survive_replica_crash_and_primary_loss() {
     let cluster = Cluster::serving(&MARIADB, "mariadb-relay", 2).await;
     cluster.enable_semi_sync().await;

@@ -46,6 +46,11 @@ async fn failover_under_load_loses_no_acknowledged_write() {
 }
 
 #[tokio::test]
+async fn late_statements_of_a_dead_agent_do_not_undo_a_freeze() {
+    support::failover::check_late_start(&MYSQL, "mysql-late-start").await;
+}
+
+#[tokio::test]
 async fn switchover_keeps_every_write_and_is_refused_by_a_table_lock() {
     let (cluster, refused, write) = support::switchover::check(&MYSQL, "mysql-switchover").await;
     assert!(refused.detail.contains("blocked by"), "{refused}");

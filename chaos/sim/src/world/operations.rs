@@ -58,6 +58,9 @@ impl World {
             self.coverage.hit("reclones");
             self.stop_process(node);
         }
+        if matches!(op, Op::Follow { .. }) {
+            self.nodes[node].running_follows.insert((incarnation, id));
+        }
         self.schedule(delay, move |world| world.perform_op(running, op));
     }
 
@@ -111,6 +114,10 @@ impl World {
             return;
         }
         match op {
+            // It waits for the session in which an earlier agent process was setting up replication.
+            Op::Freeze { .. } if self.nodes[node].running_follows.iter().any(|(agent, _)| *agent < running.incarnation) => {
+                self.schedule(POLL_INTERVAL, move |world| world.perform_on_server(running, op));
+            }
             Op::Freeze { reach } => self.freeze_receiver(running, reach),
             Op::Follow { primary, acknowledges, unsynced, primary_holds, .. } => {
                 self.follow(running, primary, (acknowledges, unsynced), primary_holds);
@@ -334,6 +341,7 @@ impl World {
 
     fn finish_op(&mut self, running: &RunningOp, outcome: OpOutcome) {
         let RunningOp { node, incarnation, id, .. } = *running;
+        self.nodes[node].running_follows.remove(&(incarnation, id));
         let delay = self.random.in_range(100, 4 * MS);
         self.schedule(delay, move |world| {
             if let Some(agent) = world.nodes[node].agent.as_mut().filter(|agent| agent.incarnation == incarnation) {

@@ -36,6 +36,11 @@ fn replica_rejoins_sync_set_after_running_a_delayed_command_from_its_crashed_age
 }
 
 #[test]
+fn delayed_command_from_a_crashed_agent_does_not_undo_a_freeze() {
+    assert_eq!(run(Options::from_seed(573_897_259)).violation, None, "regent-sim --seed 573897259 --trace");
+}
+
+#[test]
 fn a_primary_whose_agent_died_in_a_demotion_does_not_stay_read_only() {
     assert_eq!(run(Options::from_seed(1_000_631)).violation, None, "regent-sim --seed 1000631 --trace");
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use regent_engine::Upstream;
 
 use super::cluster::{Cluster, ServerSpec};
-use super::sql::{ids, insert};
+use super::sql::{ids, insert, run};
 use super::wait::TIMEOUT;
 
 pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
@@ -53,4 +53,17 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     cluster.wait_attached(best, &others).await;
     // The new primary has dropped its replication channel.
     cluster.wait_receiver(best, |receiver| receiver.is_none()).await;
+}
+
+/// The batch of a dead agent ends with a start of the receiver.
+pub(crate) async fn check_late_start(spec: &'static ServerSpec, test: &str) {
+    let cluster = Cluster::serving(spec, test, 2).await;
+    let mut earlier = cluster.admin(1).await;
+    run(&mut earlier, "DO GET_LOCK('regent_follow', 0)").await.expect("begin to follow");
+    let batch = async move {
+        run(&mut earlier, "DO SLEEP(0.5); STOP REPLICA IO_THREAD; START REPLICA IO_THREAD").await.expect("follow");
+    };
+    tokio::join!(batch, cluster.freeze_receiver(1, None));
+    let receiver = cluster.status(1).await.receiver;
+    assert!(receiver.as_ref().is_none_or(|receiver| receiver.stopped), "{receiver:?}");
 }
