@@ -1,5 +1,7 @@
 //! Embeds `bundle/dist` if `make console` has built it. Without it the crate is empty, so `cargo install` needs no Node.js.
 
+#![allow(clippy::disallowed_methods, reason = "it runs only in a build")]
+
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 

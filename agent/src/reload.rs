@@ -114,7 +114,7 @@ async fn connect(config: &Config) -> std::io::Result<UnixStream> {
     if fs::is_root() {
         return UnixStream::connect(&fs::pin(config.directory.join(SOCKET))?).await;
     }
-    let directory = File::open(&config.directory)?;
+    let directory = fs::open(&config.directory)?;
     UnixStream::connect(short_socket_path(&directory)).await
 }
 
@@ -123,6 +123,7 @@ fn short_socket_path(directory: &File) -> String {
     format!("/proc/self/fd/{}/{SOCKET}", directory.as_raw_fd())
 }
 
+#[allow(clippy::disallowed_methods, reason = "the kernel controls this link")]
 fn runs_replaced_binary(pid: i32) -> bool {
     std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| !path.exists())
 }

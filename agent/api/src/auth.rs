@@ -112,6 +112,7 @@ impl Authenticator {
 
     /// Returns the identity that the `presented` token belongs to. The shared admin token in `token_file` is checked first, so
     /// that it still works if the named tokens file is damaged.
+    #[allow(clippy::disallowed_methods, reason = "the administrator controls the token file")]
     async fn identify(&self, presented: &str) -> Result<Option<Identity>, String> {
         if let Some(file) = &self.token_file
             && file_has_token(file, presented).await?
@@ -143,6 +144,7 @@ async fn file_has_token(file: &Path, presented: &str) -> Result<bool, String> {
 }
 
 /// Reads one token per line. A file may hold several, so that the old and the new token are both valid during a rotation.
+#[allow(clippy::disallowed_methods, reason = "the administrator controls the token file")]
 async fn read_tokens(file: &Path) -> Result<Vec<String>, String> {
     let text = tokio::fs::read_to_string(file)
         .await

@@ -13,6 +13,8 @@
 //! Health checks are answered from memory, without a query or a lock held across an await. A load balancer therefore learns of a
 //! change at its next check.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod actions;
 mod audience;
 mod audit;

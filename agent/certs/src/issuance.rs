@@ -1,8 +1,7 @@
 //! Creates a CA and certificates for clusters without another issuer: `regent certs`, tests and development.
 
-use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,6 +11,7 @@ use rcgen::{
     KeyUsagePurpose, SanType,
 };
 use regent_core::MemberId;
+use regent_sys::fs::{self, OpenOptions};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::rotation::{complete_committed_rotation, cross_certs_pem, read};
@@ -103,7 +103,7 @@ fn check_cluster(cluster: &str) -> Result<(), CertsError> {
 /// [`create`] with an explicit expiry year, for tests.
 pub fn create_until(dir: &Path, cluster: &str, members: &[(u64, String)], year: i32) -> Result<(), CertsError> {
     check_cluster(cluster)?;
-    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    let created = fs::create_dir_all_with_mode(dir, 0o700);
     created.map_err(|source| CertsError::Io { what: "make", path: dir.to_owned(), source })?;
     let authority = Authority::read_or_create(dir, cluster)?;
     for (id, host) in members {

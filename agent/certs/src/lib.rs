@@ -12,6 +12,7 @@
 //!
 //! Architecture invariant: handles only files and text, and does no network I/O.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod authority;

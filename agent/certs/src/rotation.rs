@@ -3,13 +3,13 @@
 //! Each step can be interrupted and repeated: files are replaced atomically, and the next step finishes what the last one left
 //! incomplete.
 
-use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use rcgen::{Issuer, KeyPair, PublicKeyData as _};
 use regent_core::MemberId;
 use regent_sys::file::{self, with_suffix};
+use regent_sys::fs;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::extensions::GeneralName;
@@ -195,7 +195,7 @@ fn rename(from: &Path, to: &Path) -> Result<(), CertsError> {
 }
 
 fn sync_dir(dir: &Path) -> Result<(), CertsError> {
-    let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
+    let synced = fs::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(|source| CertsError::Io { what: "sync", path: dir.to_owned(), source })
 }
 

@@ -1,6 +1,5 @@
 //! Changes the password of a user account. The password is saved to a file before it is sent to the primary.
 
-use std::fs::{self, OpenOptions, Permissions};
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -8,6 +7,7 @@ use std::path::Path;
 use jiff::Timestamp;
 use regent_client::Method;
 use regent_core::replies::PasswordChanged;
+use regent_sys::fs::{self, OpenOptions, Permissions};
 use serde_json::{Value, json};
 
 use crate::args::{Output, PasswordArgs};

@@ -94,6 +94,7 @@ impl Selection {
     }
 }
 
+#[allow(clippy::disallowed_methods, reason = "the user names this file, which may be a pipe")]
 fn read_archive(file: &Path) -> std::io::Result<Vec<Entry>> {
     let text = std::fs::read_to_string(file)?;
     Ok(serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}')).into_iter().collect::<Result<_, _>>()?)

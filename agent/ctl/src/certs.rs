@@ -121,7 +121,7 @@ impl CaLocation {
         let text = match self {
             Self::Directory(dir) => {
                 let path = dir.join("ca.pem");
-                std::fs::read_to_string(&path)
+                regent_sys::fs::read_to_string(&path)
                     .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?
             }
             Self::Secret(secret) => secret.get("ca.crt")?,

@@ -126,6 +126,7 @@ impl Connection {
 }
 
 /// The system-wide `ctl.yaml`, if it exists. With `--address`, it is skipped if the user cannot read it or its credentials.
+#[allow(clippy::disallowed_methods, reason = "the user names this file, which may be a pipe")]
 fn system_file(args: &Args) -> Result<Option<PathBuf>, Failure> {
     let path = PathBuf::from(SYSTEM_FILE);
     if !path.exists() {
@@ -158,6 +159,7 @@ fn pod_tls_config() -> Option<Arc<ClientConfig>> {
     Some(Arc::new(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth()))
 }
 
+#[allow(clippy::disallowed_methods, reason = "the user names this file, which may be a pipe")]
 fn read_tokens(path: &Path) -> Result<Vec<String>, Failure> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| Failure::Usage(format!("cannot read the token file {}: {error}", path.display())))?;
@@ -228,6 +230,7 @@ impl Address {
 }
 
 impl ConfigFile {
+    #[allow(clippy::disallowed_methods, reason = "the user names this file, which may be a pipe")]
     fn read(path: &Path) -> Result<Self, Failure> {
         let text =
             std::fs::read_to_string(path).map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?;

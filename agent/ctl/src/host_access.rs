@@ -19,11 +19,11 @@ pub(crate) struct HostAccess {
 /// Reads the password in `given`, or else in the file that `key` of the local member's `database` section names.
 pub(crate) fn password(given: Option<&Path>, key: &str) -> Result<Option<String>, Failure> {
     let local = || {
-        let config: Value = serde_saphyr::from_str(&std::fs::read_to_string(MEMBER_CONFIG).ok()?).ok()?;
-        std::fs::read_to_string(config["database"][key].as_str()?).ok()
+        let config: Value = serde_saphyr::from_str(&regent_sys::fs::read_to_string(MEMBER_CONFIG).ok()?).ok()?;
+        regent_sys::fs::read_to_string(config["database"][key].as_str()?).ok()
     };
     let read = |path: &Path| {
-        std::fs::read_to_string(path).map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))
+        regent_sys::fs::read_to_string(path).map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))
     };
     Ok(given.map(read).transpose()?.or_else(local).and_then(|text| text.lines().next().map(str::to_owned)))
 }

@@ -5,6 +5,7 @@
 //!                                                     └──► tables, JSON, or one plain error and an exit code
 //! ```
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 #![deny(clippy::print_stderr, reason = "`terminal::note` removes control characters")]
 
 mod account;

@@ -1,13 +1,13 @@
 //! Starts rotating the passwords of Regent's own accounts by editing the password files. The agents change the accounts once all
 //! members have the new passwords.
 
-use std::fs::{self};
 use std::io::Write as _;
 use std::path::Path;
 
 use rand::Rng as _;
 use rand::distr::Alphanumeric;
 use regent_core::Reason;
+use regent_sys::fs;
 use serde_json::json;
 
 use crate::args::{Output, RotatePasswords};

@@ -93,7 +93,7 @@ fn client_command(engine: EngineKind, dir: &Path, args: &SqlArgs) -> Result<Comm
         // Unlike `MYSQL_PWD`, an option file wins over a password in `~/.my.cnf`.
         let quoted =
             password.map(|password| format!("=\"{}\"", password.replace('\\', "\\\\").replace('"', "\\\""))).unwrap_or_default();
-        std::fs::write(dir.join("my.cnf"), format!("[client]\npassword{quoted}\n")).map_err(local_error)?;
+        regent_sys::fs::write(dir.join("my.cnf"), format!("[client]\npassword{quoted}\n")).map_err(local_error)?;
         command.arg(format!("--defaults-file={}/my.cnf", dir.display())).arg(format!("--socket={}/{SOCKET}", dir.display()));
         command.args(["--host=localhost", "--user", user]).args((engine == EngineKind::Mariadb).then_some("--skip-ssl"));
         command.args(args.command.iter().flat_map(|sql| ["--execute", sql]));

@@ -1,12 +1,12 @@
 //! `regentctl token`: edits the named tokens, in the cluster configuration or in a file.
 
-use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use regent_access::{NamedToken, Role};
 use regent_sys::file::{PRIVATE, replace};
+use regent_sys::fs::{self, Permissions};
 use serde_json::json;
 
 use crate::args::Output;
@@ -128,9 +128,9 @@ impl TokenFile {
 
     /// Adds the token `new`. If `new` is `None`, removes the token called `name`. Comment lines in the file are kept.
     fn edit(&self, name: &str, new: Option<&NamedToken>) -> io::Result<()> {
-        let path = self.file.canonicalize().or_else(|_| std::path::absolute(&self.file))?;
+        let path = fs::canonicalize(&self.file).or_else(|_| std::path::absolute(&self.file))?;
         // Lock the directory, because two concurrent edits could restore a revoked token.
-        let directory = File::open(path.with_file_name("."))?;
+        let directory = fs::open(path.with_file_name("."))?;
         directory.try_lock().map_err(|_| io::Error::other("another command is changing it: try again"))?;
         let text = match fs::read_to_string(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => String::new(),

@@ -128,6 +128,7 @@ pub(crate) fn unchecked_name() -> ServerName<'static> {
     Ipv4Addr::UNSPECIFIED.into()
 }
 
+#[allow(clippy::disallowed_methods, reason = "the administrator controls this file")]
 pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())

@@ -1,5 +1,7 @@
 //! Measures the memory of idle sessions. It runs in its own process, so that no other test affects the result.
 
+#![allow(clippy::disallowed_methods)]
+
 use std::time::{Duration, Instant};
 
 use prometheus::Registry;

@@ -49,6 +49,7 @@ pub(crate) fn listen(config: &Config, path: &Path, children: &Children) -> Arc<R
     reloader
 }
 
+#[allow(clippy::disallowed_methods, reason = "the path leads through a handle of the directory")]
 fn bind(directory: &Path) -> io::Result<UnixListener> {
     fs::create_dir_all(directory)?;
     let handle = fs::open(directory)?;

@@ -10,8 +10,7 @@
 //! A path that is read from such a user's file is as dangerous as a link, and must pass [`resolve_untrusted`].
 //!
 //! Processes that are not root get the behaviour of `std::fs`, because the kernel checks their permissions. [`metadata`] is not
-//! guarded: it opens nothing. The `clippy.toml` of this crate forbids the unguarded functions here, and in every crate that has a
-//! symlink to that file.
+//! guarded: it opens nothing. `agent/clippy.toml` forbids the unguarded functions.
 
 #![allow(clippy::disallowed_methods, reason = "this module wraps them")]
 

@@ -168,6 +168,16 @@ fn check_warns_if_superuser_may_connect_from_any_host() {
 }
 
 #[test]
+fn check_refuses_what_a_start_would_refuse() {
+    let mut member = Member::new();
+    member.replace("supervisor: { ", "supervisor: { user: no-such-user, ");
+    assert!(member.run_failing("check").contains("no-such-user"));
+    let mut member = Member::new();
+    member.config.push_str(&format!("token_file: {}\n", member.path("no-such-token").display()));
+    assert!(member.run_failing("check").contains("no-such-token"));
+}
+
+#[test]
 fn unknown_key_is_reported() {
     let mut member = Member::new();
     member.config.push_str("clutser: shop\n");

@@ -1,5 +1,7 @@
 //! The `regent` binary, without a database server.
 
+#![allow(clippy::disallowed_methods)]
+
 mod agent_directory;
 mod bad_input;
 mod joining_member;

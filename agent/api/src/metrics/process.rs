@@ -1,6 +1,6 @@
 //! The agent's CPU time, memory and file descriptors, from `/proc/self`.
 
-use std::fs;
+use regent_sys::fs;
 use std::sync::{Mutex, PoisonError};
 
 use std::sync::Arc;

@@ -1,5 +1,7 @@
 //! The HTTP API over a fake agent. `flood` is a separate binary, because it opens thousands of files.
 
+#![allow(clippy::disallowed_methods)]
+
 #[path = "../support/certificates.rs"]
 mod certificates;
 mod dashboard;

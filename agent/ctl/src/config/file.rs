@@ -28,6 +28,7 @@ struct Document {
 }
 
 /// Reads a file or standard input, without a byte order mark and with Unix line endings.
+#[allow(clippy::disallowed_methods, reason = "the user names this file, which may be a pipe")]
 pub(super) fn read_text(path: &Path) -> Result<String, Failure> {
     let mut text = String::new();
     let read = match path.to_str() {

@@ -1,6 +1,5 @@
 //! The support bundle: a fixed list of API replies, redacted. It has no local file, sampled query or database server log.
 
-use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -11,6 +10,7 @@ use futures_util::future::join_all;
 use regent_core::view::MemberView;
 use regent_journal::cluster::read_pages;
 use regent_journal::{Entry, Event};
+use regent_sys::fs::{self, OpenOptions};
 use serde_json::{Value, json};
 
 use super::facts::{Fact, Facts, Missing};
@@ -59,7 +59,7 @@ pub(super) async fn write(path: &Path, client: &Client, facts: &Facts, report: &
     let file =
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(|error| cannot_write(path, &error))?;
     write_tar_gz(file, &files).map_err(|error| {
-        let _ = std::fs::remove_file(path);
+        let _ = fs::remove_file(path);
         cannot_write(path, &error)
     })
 }
@@ -107,7 +107,7 @@ fn redacted_json(value: Value) -> String {
     format!("{:#}\n", redact::json(value))
 }
 
-fn write_tar_gz(file: std::fs::File, files: &[(String, String)]) -> io::Result<()> {
+fn write_tar_gz(file: fs::File, files: &[(String, String)]) -> io::Result<()> {
     let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
     for (name, content) in files {
         let mut header = tar::Header::new_gnu();

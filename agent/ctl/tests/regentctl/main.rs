@@ -1,5 +1,7 @@
 //! The `regentctl` binary, against the real API over a fake agent.
 
+#![allow(clippy::disallowed_methods)]
+
 mod backup_errors;
 #[path = "../../../api/tests/support/certificates.rs"]
 mod certificates;
