@@ -5,15 +5,15 @@
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
 
-use crate::message::{Receiver, Role, ServerStatus};
+use crate::message::{Receiver, Report, Role, ServerStatus};
 use crate::state::SyncMode;
 use crate::view::{ClusterView, MemberView, ProbeView};
-use crate::{Reason, Reasons};
+use crate::{Epoch, Reason, Reasons};
 
 /// The entry of [`MemberView::probes`] that describes a replica's connection to its primary.
 const RECEIVER_PROBE: &str = "receiver";
 /// Readers lose their sessions on an unreadable replica, so an applier gets this long for a restart.
-const STOPPED_APPLIER_LAG_MS: u64 = 5000;
+const STOPPED_APPLIER_LAG_MS: u64 = 3000;
 /// Two heartbeats, and the time until the next report.
 const HEARD_WITHIN_MS: f64 = 2500.0;
 
@@ -48,8 +48,41 @@ pub struct Health {
     pub age_ms: Option<u64>,
 }
 
-/// A switchover to a replica with one of these problems would fail, or would not last.
-pub(crate) const FORBID_SWITCHOVER: [Reason; 3] = [Reason::ApplierStopped, Reason::RecloneNeeded, Reason::ServerCrashing];
+/// The answers that follow from a running replica's own report.
+struct Replication {
+    streaming: Answer,
+    applying: Answer,
+    has_all_data: Answer,
+}
+
+impl Replication {
+    fn of(problems: Reasons, is_connected: bool, is_current_epoch: bool) -> Self {
+        let streaming = Answer::unless(problems.has(Reason::ReplicaDisconnected) || !is_connected, Reason::ReplicaDisconnected);
+        let applying = Answer::unless(problems.has(Reason::ApplierStopped), Reason::ApplierStopped);
+        let has_all_data = applying
+            .and(streaming)
+            .and(Answer::unless(problems.has(Reason::RecloneNeeded), Reason::RecloneNeeded))
+            .and(Answer::unless(!is_current_epoch, Reason::NotReplicating));
+        Self { streaming, applying, has_all_data }
+    }
+}
+
+impl Report {
+    /// Whether it is a replica with [`Health::has_all_data`] in `epoch`. The coordinator has reports instead of views.
+    pub(crate) fn is_current_replica(&self, epoch: Epoch) -> bool {
+        let is_connected = self.receiver.is_some_and(|receiver| receiver.connected);
+        (self.server, self.role, self.wants_reclone) == (ServerStatus::Running, Role::Replica, false)
+            && Replication::of(self.problems(), is_connected, self.epoch >= epoch).has_all_data.is_yes()
+    }
+}
+
+impl MemberView {
+    /// Whether it is a replica with [`Health::has_all_data`] in `epoch`, for an agent that has asked it directly.
+    #[must_use]
+    pub fn is_current_replica(&self, epoch: Epoch) -> bool {
+        self.role == Role::Replica && Health::of(self, &ClusterView { epoch, ..ClusterView::default() }).has_all_data.is_yes()
+    }
+}
 
 impl Health {
     /// Evaluates `member` as one agent sees it. That agent may be of an older release.
@@ -90,15 +123,8 @@ impl Health {
     fn of_replica(member: &MemberView, cluster: &ClusterView, problems: Reasons) -> Self {
         // An older agent does not publish the receiver, so its replica counts as connected unless it says otherwise.
         let receiver = member.probes.get(RECEIVER_PROBE);
-        let streaming = Answer::unless(
-            problems.has(Reason::ReplicaDisconnected) || receiver.is_some_and(|probe| !probe.ok),
-            Reason::ReplicaDisconnected,
-        );
-        let applying = Answer::unless(problems.has(Reason::ApplierStopped), Reason::ApplierStopped);
-        let has_all_data = applying
-            .and(streaming)
-            .and(Answer::unless(problems.has(Reason::RecloneNeeded), Reason::RecloneNeeded))
-            .and(Answer::unless(member.epoch < cluster.epoch, Reason::NotReplicating));
+        let Replication { streaming, applying, has_all_data } =
+            Replication::of(problems, receiver.is_none_or(|probe| probe.ok), member.epoch >= cluster.epoch);
         let is_trusted = match cluster.sync.mode {
             SyncMode::Sync => member.in_sync_set,
             SyncMode::Degraded => false,
@@ -156,12 +182,13 @@ pub(crate) fn hears_primary(replica: &MemberView) -> bool {
     silent_ms.is_some_and(|(probe, age_ms)| probe.ms + (age_ms as f64) < HEARD_WITHIN_MS)
 }
 
-/// `cluster` as JSON, with `health` in each member.
+/// `cluster` as JSON, with `health` and the codes of `why_not` in each member.
 #[must_use]
 pub fn json_with_health(cluster: &ClusterView) -> serde_json::Value {
     let mut json = serde_json::json!(cluster);
     for (member, fields) in cluster.members.iter().zip(json["members"].as_array_mut().into_iter().flatten()) {
         fields["health"] = serde_json::json!(Health::of(member, cluster));
+        fields["reasons"] = member.problems().iter().map(Reason::code).collect();
     }
     json
 }

@@ -111,7 +111,12 @@ async fn ask_primary(client: &Client, view: &ClusterView) -> Result<BackupStatus
     {
         return Ok(status);
     }
-    client.for_members(&[&primary.api_address]).get("/backups").await
+    client.for_members(&[&primary.api_address]).get("/backups").await.map_err(|failure| match failure {
+        Failure::Unreachable(_) => {
+            Failure::Unreachable(unknown_backups(&format!("the primary {} does not answer", primary.name)).to_string())
+        }
+        failure => failure,
+    })
 }
 
 /// The backup line of `regentctl list`. `None` without backups, or if the connected member is not the primary.
@@ -125,7 +130,7 @@ fn format_summary(status: &BackupStatus, now: Timestamp) -> String {
         |ms: u64| Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(0)).ok().map(|at| format_age(now.duration_since(at)));
     let has_failed = status.drill.as_ref().is_some_and(|drill| !drill.error.is_empty());
     let restorable = status.restorable_ms.and_then(ago).map_or_else(
-        || if is_unread(status) { "unknown" } else { "nothing can be restored yet" }.to_owned(),
+        || if is_unread(status) { "unknown" } else { without_latest(status) }.to_owned(),
         |age| format!("{} up to {age} ago", if has_failed { "archived" } else { "restorable" }),
     );
     let base = status.newest().and_then(|base| ago(base.at_ms)).map(|age| format!("newest base backup {age} ago"));
@@ -156,6 +161,15 @@ fn format_summary(status: &BackupStatus, now: Timestamp) -> String {
         find_problem(status, now),
     ];
     format!("backups: {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+}
+
+/// After a restore, earlier points can still be restored, although the current data cannot.
+pub(crate) fn without_latest(status: &BackupStatus) -> &'static str {
+    if status.window.is_empty() {
+        "nothing can be restored yet"
+    } else {
+        "only earlier points can be restored, not the current data"
+    }
 }
 
 /// A problem that needs an operator's attention.

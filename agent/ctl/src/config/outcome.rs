@@ -75,7 +75,7 @@ impl MemberOutcome {
             _ if self.adjusted.is_empty() => "applied".to_owned(),
             _ => String::new(),
         };
-        let adjusted = self.adjusted.iter().map(|(name, value)| format!("the server has adjusted {name} to {value}"));
+        let adjusted = self.adjusted.iter().map(|(name, value)| format!("adjusted {name} to {value}"));
         adjusted.chain(Some(state).filter(|state| !state.is_empty())).collect::<Vec<_>>().join("; ")
     }
 }

@@ -71,6 +71,15 @@ impl Prober {
     }
 }
 
+/// Raises a new binlog expiry that is too short for the archiver at once, so that the change's outcome shows the value in effect.
+pub(crate) async fn override_expiry(shared: &Shared) {
+    if let (Some(engine), Some(progress)) = (&shared.operations.engine, read_archive_progress(shared).await)
+        && let Err(error) = engine.retain_unarchived_log(Some(&progress), TIMEOUT).await
+    {
+        tracing::debug!(%error, "Postponed the check of binlog retention");
+    }
+}
+
 /// Why the promotion of this replica, which is at `own`, would leave a gap in the archive that a short wait avoids. A new
 /// primary archives from its own WAL or binlog, which begins at its last clone or reset.
 pub(crate) async fn archive_obstacle(

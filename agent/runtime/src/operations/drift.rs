@@ -73,11 +73,18 @@ fn of_member(engine: EngineKind, version: u64, status: &Status, witness: bool) -
     found
 }
 
-/// The desired and the running number, if they differ. MySQL and MariaDB clamp a number that PostgreSQL would refuse.
-pub(super) fn adjusted(engine: EngineKind, parameter: &Parameter) -> Option<(&str, &str)> {
-    let (desired, running) = (parameter.desired.as_deref()?, parameter.running.as_deref()?);
-    (engine != EngineKind::Postgres && !parameter.pending_restart && is_adjusted(parse_size(desired)?, running))
-        .then_some((desired, running))
+/// The desired and the running number, if they differ by more than rounding.
+fn adjusted(engine: EngineKind, parameter: &Parameter) -> Option<(&str, &str)> {
+    let (desired, running) = (parameter.desired.as_deref()?, other_number(engine, parameter)?);
+    is_adjusted(parse_size(desired)?, running).then_some((desired, running))
+}
+
+/// The running number, unless it is the desired one. MySQL and MariaDB clamp or round a number that PostgreSQL would refuse. Zero
+/// and negative values often let the server choose.
+pub(super) fn other_number(engine: EngineKind, parameter: &Parameter) -> Option<&str> {
+    let (desired, running) = (parse_size(parameter.desired.as_deref()?)?, parameter.running.as_deref()?);
+    let differs = desired > 0 && running.parse::<i128>().is_ok_and(|running| running != desired);
+    (engine != EngineKind::Postgres && !parameter.pending_restart && differs).then_some(running)
 }
 
 fn differences<'a>(table: &'a Table<'_>, members: &'a [&str]) -> impl Iterator<Item = String> + 'a {

@@ -183,6 +183,9 @@ async fn reload(shared: &Shared, administration: &dyn Administration) -> anyhow:
     let _no_reader = operations.parameters.saved.lock().await;
     operations.configure_engine();
     let unapplied = if changed.is_empty() { BTreeSet::new() } else { administration.reload(shared.host(), &changed).await? };
+    if changed.iter().any(|name| name.contains("expire_logs")) {
+        crate::data::log_retention::override_expiry(shared).await;
+    }
     let mut state = operations.parameters.lock();
     if operations.run_id.load(Relaxed) == run_id {
         for name in changed.difference(&unapplied) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use regent_core::configuration::{MASK, Patch, is_secret};
-use regent_core::message::{Role, ServerStatus};
+use regent_core::message::ServerStatus;
 use regent_core::server_settings::variable_name;
 use regent_core::{MemberId, Position};
 use regent_engine::traits::RunningParameter;
@@ -109,7 +109,7 @@ impl MemberStatus {
             [&status.pending, &status.overridden].map(|all| all.iter().filter(|name| names.contains(name.as_str())).collect());
         let changed = status.parameters.iter().flatten().filter(|(name, _)| names.contains(name.as_str()));
         let adjusted: BTreeMap<_, _> =
-            changed.filter_map(|(name, parameter)| Some((name, super::drift::adjusted(engine, parameter)?.1))).collect();
+            changed.filter_map(|(name, parameter)| Some((name, super::drift::other_number(engine, parameter)?))).collect();
         json!({
             "name": self.name, "state": state, "error": status.problem,
             "pending_restart": pending, "overridden": overridden, "adjusted": adjusted,
@@ -160,7 +160,7 @@ async fn readiness(shared: &Shared) -> Option<Status> {
     let view = view.await.ok().filter(|view| !view.leaving && view.age_ms.is_some())?;
     let Some(engine) = &shared.operations.engine else { return Some(Status { ready: true, ..Status::default() }) };
     let server = engine.status(STATUS_TIMEOUT).await.ok()?;
-    let streams = view.role == Role::Replica && shared.health_of(&view).has_all_data.is_yes();
+    let streams = view.is_current_replica(shared.state().epoch);
     let is_current = view.server == ServerStatus::Running && view.epoch == shared.state().epoch;
     Some(Status {
         ready: is_current && (streams || shared.serving.load(Relaxed)),

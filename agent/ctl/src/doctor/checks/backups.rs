@@ -75,7 +75,7 @@ fn check_recovery_window(status: &BackupStatus, now_ms: u64) -> Verdict {
         return unknown("not checked: the archiver has not read the repository yet", REMEDY_READ_LOG);
     }
     let Some((base, restorable_ms)) = status.newest().zip(status.restorable_ms) else {
-        return failed("nothing can be restored yet", "Wait for the first base backup, or run `regentctl backup now`.");
+        return failed(crate::backup::without_latest(status), "Wait for the first base backup, or run `regentctl backup now`.");
     };
     let (behind_ms, base_age) = (now_ms.saturating_sub(restorable_ms), format_duration(now_ms.saturating_sub(base.at_ms)));
     let message = format!("restorable up to {} ago, newest base backup {base_age} ago", format_duration(behind_ms));

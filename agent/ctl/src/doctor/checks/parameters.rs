@@ -24,7 +24,10 @@ pub(super) fn check_drift(facts: &Facts, _: &ClusterView) -> Verdicts {
         "files_changed" => {
             Some(warning(drift.text(), "Run `systemctl reload regent-agent` on its host, or `regentctl restart`."))
         }
-        "adjusted" => Some(warning(drift.text(), "Configure a value that the server can take, or raise the limit that caps it.")),
+        "adjusted" => Some(warning(
+            drift.text(),
+            "Configure a value that the server can take, or raise the limit that caps it. With backups, Regent keeps binlogs for over an hour.",
+        )),
         "persisted" => Some(warning(drift.text(), REMEDY_PERSISTED)),
         _ => Some(warning(drift.text(), "Set it for all members with `regentctl config set parameters.NAME=VALUE`.")),
     };
