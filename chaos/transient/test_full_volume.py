@@ -131,8 +131,8 @@ def test_binlogs_stay_for_a_consumer_that_is_away():
         program, key = ("mysqlbinlog", ["--get-server-public-key"]) if ENGINE == "mysql" else ("mariadb-binlog", [])
         login = ["--no-defaults", "--user=cdc", f"--host={primary.address}", f"--port={SERVER}"]
         with subprocess.Popen(cluster.install.command(program, *login, *key, *options), stdout=subprocess.DEVNULL) as consumer:
-            record = primary.agent_directory / "log-readers.json"
-            wait_for("a sighting of the consumer", lambda: record.exists() and '"cdc":{"position":{' in record.read_text(), 30)
+            records = [host.agent_directory / "log-readers.json" for host in cluster.hosts]
+            wait_for("a sighting on every member", lambda: all('"cdc":{"position":{' in one.read_text() for one in records), 60)
             consumer.kill()
         write_logs(cluster, primary, 1, cluster.hosts)
         # After a failover, the consumer would need those of a replica.

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use regent_supervisor::protocol::{DataRead, Rpc, RpcReply};
+use regent_supervisor::protocol::DataRead;
 use serde::{Deserialize, Serialize};
 
 use crate::{EngineError, Fault, Host};
@@ -110,13 +110,6 @@ pub(crate) fn batches(queries: impl IntoIterator<Item = Load>) -> Vec<Load> {
 }
 
 pub(crate) async fn read_data(host: &dyn Host, request: DataRead) -> Result<Vec<u8>, EngineError> {
-    let failed = |detail: &str| EngineError::new("read a data file", Fault::Refused, detail);
-    // An older supervisor answers an unknown request by closing the connection that renews the lease.
-    if !matches!(host.call_supervisor(Rpc::hello(), STEP_TIMEOUT).await?, RpcReply::Hello(hello) if hello.reads_data()) {
-        return Err(failed("the supervisor is older than 0.8: run `regentctl restart`"));
-    }
-    match host.call_supervisor(Rpc::ReadData(request), STEP_TIMEOUT).await? {
-        RpcReply::Said { words } => hex::decode(words).map_err(|_| failed("the supervisor's reply is malformed")),
-        _ => Err(failed("the supervisor sent no data")),
-    }
+    let words = crate::host::request_data(host, request, STEP_TIMEOUT).await?;
+    hex::decode(words).map_err(|_| EngineError::new("read a data file", Fault::Refused, "the supervisor's reply is malformed"))
 }

@@ -23,6 +23,11 @@ const SEGMENTS_MAX: usize = 256;
 /// The newest files always stay, because a crash may have interrupted a rotation.
 const FILES_KEPT: usize = 2;
 
+/// It ends a cycle of includes.
+const CONFIG_FILES_MAX: usize = 200;
+/// What surrounds a value in `postgresql.conf`.
+const QUOTING: [char; 4] = [' ', '\t', '=', '\''];
+
 const PREVIOUS_GTIDS: u8 = 35;
 /// MariaDB: names the oldest binlog that a crash recovery needs, after four bytes of length.
 const BINLOG_CHECKPOINT: u8 = 161;
@@ -148,16 +153,38 @@ fn old_segments(data_dir: &Path) -> Result<OldLogs, Error> {
     Ok(OldLogs { files: files.collect(), held: Some(LogPoint::Lsn(redo)), total_bytes })
 }
 
-/// Whether a configuration file, or the last command line, turns `archive_mode` on.
+/// Whether the last command line, a configuration file or one that it includes turns `archive_mode` on.
 fn may_archive(data_dir: &Path) -> Result<bool, Error> {
-    let entries = fs::read_dir(data_dir).map_err(Error::path("read", data_dir))?;
-    let files = entries.filter_map(|entry| Some(entry.ok()?.path()));
-    let mut files = files.filter(|path| path.extension().is_some_and(|end| end == "conf" || end == "opts"));
-    let turns_on = |line: &str| {
-        let value = line.split('#').next().and_then(|setting| setting.split_once("archive_mode"));
-        value.is_some_and(|(_, value)| !value.trim_start_matches([' ', '=', '\'']).starts_with("off"))
-    };
-    Ok(files.any(|path| fs::read_to_string(path).is_ok_and(|text| text.lines().any(turns_on))))
+    let mut files = config_files(data_dir).map_err(Error::path("read", data_dir))?;
+    files.push(data_dir.join("postmaster.opts"));
+    let mut next = 0;
+    while let Some(path) = files.get(next).cloned() {
+        next += 1;
+        let text = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Ok(text) if next <= CONFIG_FILES_MAX => text,
+            // Assume the worst of what cannot be read.
+            _ => return Ok(true),
+        };
+        for setting in text.lines().filter_map(|line| line.split('#').next()).map(str::trim) {
+            let lower = setting.to_ascii_lowercase();
+            if lower.split_once("archive_mode").is_some_and(|(_, value)| !value.trim_start_matches(QUOTING).starts_with("off")) {
+                return Ok(true);
+            }
+            if let Some((_, name)) = setting.split_once(QUOTING).filter(|_| lower.starts_with("include")) {
+                let included = path.with_file_name(name.trim_matches(QUOTING));
+                let found = if included.is_dir() { config_files(&included) } else { Ok(vec![included]) };
+                let Ok(found) = found else { return Ok(true) };
+                files.extend(found);
+            }
+        }
+    }
+    Ok(false)
+}
+
+fn config_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(dir)?.filter_map(|entry| Some(entry.ok()?.path()));
+    Ok(paths.filter(|path| path.extension().is_some_and(|end| end == "conf")).collect())
 }
 
 /// The `restart_lsn` of each slot that has one. The server's own values are never behind those in its files.
@@ -255,7 +282,10 @@ mod tests {
         put(&format!("pg_wal/archive_status/{}.ready", segment(2)), b"");
         put("postgresql.conf", b"#archive_mode = on\narchive_mode = 'off'");
         assert_eq!(names(dir.path()), old(2));
-        put("postgresql.auto.conf", b"archive_mode = 'on'");
+        put("postgresql.auto.conf", b"include_dir 'conf.d' # more\ninclude_if_exists 'absent'");
+        put("conf.d/backup.conf", b"include = 'pgbackrest'");
+        assert_eq!(names(dir.path()), old(2));
+        put("conf.d/pgbackrest", b"archive_mode = 'on'");
         assert_eq!(names(dir.path()), old(1));
         put("backup_label", b"");
         assert_eq!(names(dir.path()), old(0));

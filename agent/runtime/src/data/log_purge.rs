@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use regent_core::view::VolumeView;
 use regent_core::{EngineKind, Position};
+use regent_engine::host::request_data;
 use regent_engine::{EngineError, Fault};
-use regent_supervisor::protocol::{DataRead, LogPoint, OldLogs, Rpc, RpcReply};
+use regent_supervisor::protocol::{DataRead, LogPoint, OldLogs};
+use tokio::time::Instant;
 
 use super::log_readers::Readers;
 use crate::server::probes::Prober;
@@ -26,17 +28,24 @@ const BINLOG_FREE_MAX: u64 = 32 << 30;
 const WAL_FREE_MAX: u64 = 2 << 30;
 /// With less free space the volume counts as full. The server may then hang in its own purge.
 const FULL_BELOW: u64 = 32 << 20;
+/// A query's temporary files can fill the volume too, but then the query fails and frees them.
+const CONSUMER_GRACE: Duration = Duration::from_secs(30);
 
 impl Prober {
     /// Runs until the agent exits.
     pub(crate) async fn purge_logs(self) {
+        let mut had_room_at = Instant::now();
         loop {
             tick::sleep(PERIOD).await;
             let Some(volume) = *self.shared.volume.borrow() else { continue };
+            if volume.free_bytes >= FULL_BELOW {
+                had_room_at = Instant::now();
+            }
             if missing_bytes(self.engine.kind(), volume) == 0 {
                 continue;
             }
-            match self.purge(volume).await.inspect_err(|error| tracing::debug!(%error, "Cannot purge logs")).unwrap_or(0) {
+            let freed = self.purge(volume, had_room_at.elapsed()).await;
+            match freed.inspect_err(|error| tracing::debug!(%error, "Cannot purge logs")).unwrap_or(0) {
                 0 => tick::sleep(FUTILE_PAUSE).await,
                 freed => {
                     tracing::info!(mib = freed >> 20, "Purged binlogs or WAL that are not needed, because the volume is filling");
@@ -47,7 +56,7 @@ impl Prober {
     }
 
     /// Returns the bytes that it has freed.
-    async fn purge(&self, volume: VolumeView) -> Result<u64, EngineError> {
+    async fn purge(&self, volume: VolumeView, full_for: Duration) -> Result<u64, EngineError> {
         let (missing, is_full) = (missing_bytes(self.engine.kind(), volume), volume.free_bytes < FULL_BELOW);
         let is_up = self.shared.server_up.load(Ordering::Relaxed);
         // A primary would panic if its checkpoint's record did not fit.
@@ -59,13 +68,19 @@ impl Prober {
         }
         let Some(readers) = Readers::gather(&self.shared).await else { return Ok(0) };
         let is_spare = |end: &Position| readers.have(end);
-        if let Some(binlog) = self.engine.binlog_replication().filter(|_| is_up && !is_full) {
+        let logs = if is_up && !is_full && self.engine.binlog_replication().is_some() {
+            None
+        } else {
+            Some(old_logs(&self.shared).await?)
+        };
+        // Only the server can read the heads of encrypted binlogs.
+        let Some(logs) = logs.filter(|logs| logs.held.is_some()) else {
+            let Some(binlog) = self.engine.binlog_replication().filter(|_| is_up) else { return Ok(0) };
             return binlog.purge_binlogs(missing, &is_spare, TIMEOUT).await;
-        }
-        let logs = old_logs(&self.shared).await?;
+        };
         let freed = self.remove_files(&logs, missing, is_spare).await?;
-        // Another user of the volume, such as a temporary table, must not cost a consumer its place.
-        if freed > 0 || !is_full || logs.total_bytes < volume.size_bytes / 3 {
+        // Another user of the volume must not cost a consumer its place.
+        if freed > 0 || full_for < CONSUMER_GRACE || logs.total_bytes < volume.size_bytes / 3 {
             return Ok(freed);
         }
         let freed = self.remove_files(&logs, missing, |end| readers.members_and_archive_have(end)).await?;
@@ -84,20 +99,13 @@ impl Prober {
             (freed, last) = (freed + file.bytes, Some(file.name.clone()));
         }
         let Some(last) = last else { return Ok(0) };
-        self.shared.host().call_supervisor(Rpc::ReadData(DataRead::RemoveOldLogs { last }), TIMEOUT).await.map(|_| freed)
+        request_data(self.shared.host(), DataRead::RemoveOldLogs { last }, TIMEOUT).await.map(|_| freed)
     }
 }
 
 pub(super) async fn old_logs(shared: &Shared) -> Result<OldLogs, EngineError> {
-    let (host, failed) = (shared.host(), |detail: String| EngineError::new("list the old logs", Fault::Refused, detail));
-    // An older supervisor answers an unknown request by closing the connection that renews the lease.
-    if !matches!(host.call_supervisor(Rpc::hello(), TIMEOUT).await?, RpcReply::Hello(hello) if hello.removes_old_logs()) {
-        return Err(failed("the supervisor is older than 0.12".to_owned()));
-    }
-    match host.call_supervisor(Rpc::ReadData(DataRead::OldLogs), TIMEOUT).await? {
-        RpcReply::Said { words } => serde_json::from_str(&words).map_err(|error| failed(error.to_string())),
-        other => Err(failed(format!("unexpected reply {other:?}"))),
-    }
+    let words = request_data(shared.host(), DataRead::OldLogs, TIMEOUT).await?;
+    serde_json::from_str(&words).map_err(|error| EngineError::new("list the old logs", Fault::Refused, error.to_string()))
 }
 
 pub(super) fn position_of(engine: EngineKind, point: &LogPoint) -> Option<Position> {

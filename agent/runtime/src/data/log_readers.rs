@@ -27,6 +27,8 @@ use crate::tick;
 
 const FILE: &str = "log-readers.json";
 const PERIOD: Duration = Duration::from_secs(5);
+/// In periods.
+const ASK_EVERY: u8 = 4;
 /// An older record only keeps more.
 const SAVE_INTERVAL: Duration = Duration::from_secs(300);
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -64,24 +66,16 @@ pub(super) struct Readers {
 impl Readers {
     /// `None` if the position of a member or of the archive is unknown.
     pub(super) async fn gather(shared: &Arc<Shared>) -> Option<Self> {
-        let state = shared.state();
-        let others: Vec<MemberId> =
-            state.databases().map(|(id, _)| id).filter(|id| *id != shared.me && !id.is_source()).collect();
-        let answers = join_all(others.iter().map(|id| peer::call::<Progress>(shared, *id, Request::LogProgress, TIMEOUT))).await;
-        let (mut consumers, mut held) = (shared.log_readers.borrow().clone(), Vec::new());
-        for answer in answers.into_iter().map(Result::unwrap_or_default) {
-            consumers.merge(answer.seen);
-            held.push(answer.held);
-        }
+        let held = ask_others(shared).await;
+        let mut consumers = shared.log_readers.borrow().clone();
         // For a member whose agent is away or older, the last sighting counts.
         let sighted = |id: &MemberId| consumers.0.get(&replication_account(*id))?.position.clone();
-        let positions = others.iter().zip(held).map(|(id, held)| held.or_else(|| sighted(id)));
+        let positions = held.into_iter().map(|(id, held)| held.or_else(|| sighted(&id)));
         let mut members_and_archive: Vec<Position> = positions.collect::<Option<_>>()?;
         if is_archiving(shared).await {
             members_and_archive.push(read_archive_progress(shared).await?.position);
         }
         consumers.0.retain(|_, seen| !seen.is_member);
-        consumers.forget_old(clock::wall_ms());
         Some(Self { members_and_archive, consumers })
     }
 
@@ -94,6 +88,20 @@ impl Readers {
     pub(super) fn members_and_archive_have(&self, end: &Position) -> bool {
         self.members_and_archive.iter().all(|position| reaches(position, end))
     }
+}
+
+/// Takes over the other members' sightings, and returns what each of them holds.
+async fn ask_others(shared: &Arc<Shared>) -> Vec<(MemberId, Option<Position>)> {
+    let others: Vec<MemberId> =
+        shared.state().databases().map(|(id, _)| id).filter(|id| *id != shared.me && !id.is_source()).collect();
+    let answers = join_all(others.iter().map(|id| peer::call::<Progress>(shared, *id, Request::LogProgress, TIMEOUT))).await;
+    let (held, seen): (Vec<_>, Vec<_>) =
+        answers.into_iter().map(Result::unwrap_or_default).map(|answer| (answer.held, answer.seen)).unzip();
+    shared.log_readers.send_modify(|own| {
+        seen.into_iter().for_each(|seen| own.merge(seen));
+        own.forget_old(clock::wall_ms());
+    });
+    others.into_iter().zip(held).collect()
 }
 
 /// Answers another member. While the server is down, its files tell what it holds at least.
@@ -122,24 +130,29 @@ impl Prober {
         });
         seen.send_replace(stored.await.ok().flatten().unwrap_or_default());
         let mut saved = (0, Instant::now());
-        loop {
+        for round in (0..ASK_EVERY).cycle() {
             tick::sleep(PERIOD).await;
-            let Some(own) = own_position(&self.shared) else { continue };
-            let readers = self.engine.log_readers(&own, TIMEOUT).await.unwrap_or_default();
-            if readers.is_empty() {
-                continue;
+            self.record_readers().await;
+            // The member that has seen a consumer may be lost.
+            if round == 0 {
+                ask_others(&self.shared).await;
             }
-            let readers = readers.into_iter().map(|(name, position)| (name.trim_end_matches("_async").to_owned(), position));
-            let members: Vec<String> = self.shared.state().members.keys().map(|id| replication_account(*id)).collect();
-            seen.send_modify(|seen| seen.record(readers.collect(), &members, clock::wall_ms()));
             let (path, seen) = (path.clone(), seen.borrow().clone());
-            if seen.0.len() != saved.0 || saved.1.elapsed() > SAVE_INTERVAL {
+            if seen.0.len() != saved.0 || (!seen.0.is_empty() && saved.1.elapsed() > SAVE_INTERVAL) {
                 saved = (seen.0.len(), Instant::now());
                 if let Ok(Err(error)) = spawn_blocking(move || write_json(&path, &seen)).await {
                     tracing::debug!(%error, "Cannot record the positions of the log's readers");
                 }
             }
         }
+    }
+
+    async fn record_readers(&self) {
+        let Some(own) = own_position(&self.shared) else { return };
+        let readers = self.engine.log_readers(&own, TIMEOUT).await.unwrap_or_default();
+        let readers = readers.into_iter().map(|(name, position)| (name.trim_end_matches("_async").to_owned(), position));
+        let members: Vec<String> = self.shared.state().members.keys().map(|id| replication_account(*id)).collect();
+        self.shared.log_readers.send_modify(|seen| seen.record(readers.collect(), &members, clock::wall_ms()));
     }
 }
 

@@ -99,9 +99,10 @@ impl Daemon {
             }
             Rpc::Log => Ok(Some(RpcReply::Said { words: self.log.recent() })),
             Rpc::Usage => self.usage_meter.request(ticket).map(|()| None),
-            Rpc::ReadData(read @ (DataRead::OldLogs | DataRead::RemoveOldLogs { .. })) if self.job.is_none() => {
-                self.data_reader.request(ticket, read).map(|()| None)
-            }
+            Rpc::ReadData(read @ (DataRead::OldLogs | DataRead::RemoveOldLogs { .. })) => match self.job {
+                Some(_) => Err(Error::Refused("a job is using the data directory".to_owned())),
+                None => self.data_reader.request(ticket, read).map(|()| None),
+            },
             Rpc::ReadData(read) => self.running_server().and_then(|_| self.data_reader.request(ticket, read)).map(|()| None),
             Rpc::Exit => self.exit(ticket),
         }

@@ -203,16 +203,14 @@ impl Hello {
         self.is_at_least([0, 8])
     }
 
-    /// Whether the supervisor knows [`super::DataRead::SaveRelayLogs`].
+    /// Whether the supervisor knows this request.
     #[must_use]
-    pub fn saves_relay_logs(&self) -> bool {
-        self.is_at_least([0, 11])
-    }
-
-    /// Whether the supervisor knows [`super::DataRead::OldLogs`].
-    #[must_use]
-    pub fn removes_old_logs(&self) -> bool {
-        self.is_at_least([0, 12])
+    pub fn knows(&self, request: &super::DataRead) -> bool {
+        match request {
+            super::DataRead::Bytes { .. } | super::DataRead::CachedBlocks { .. } => self.reads_data(),
+            super::DataRead::SaveRelayLogs => self.is_at_least([0, 11]),
+            super::DataRead::OldLogs | super::DataRead::RemoveOldLogs { .. } => self.is_at_least([0, 12]),
+        }
     }
 
     fn is_at_least(&self, version: [u32; 2]) -> bool {

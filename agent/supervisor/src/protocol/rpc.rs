@@ -103,7 +103,7 @@ pub enum Rpc {
         env: Vec<(String, String)>,
         timeout_ms: u64,
     },
-    /// Reads from a file of the running server: [`super::RpcReply::Said`]. See [`super::Hello::reads_data`].
+    /// Reads from a file of the running server: [`super::RpcReply::Said`]. See [`super::Hello::knows`].
     ReadData(DataRead),
 }
 
@@ -116,10 +116,9 @@ pub enum DataRead {
     Bytes { path: PathBuf, offset: u64, length: u64 },
     /// A bitmap of the file's blocks in the page cache. The first block has the highest bit.
     CachedBlocks { path: PathBuf, block_size: usize },
-    /// All relay logs, as hard links in a new directory beside the data directory. The reply names it. See
-    /// [`super::Hello::saves_relay_logs`].
+    /// All relay logs, as hard links in a new directory beside the data directory. The reply names it.
     SaveRelayLogs,
-    /// The reply is [`super::OldLogs`] as JSON. The server need not run. See [`super::Hello::removes_old_logs`].
+    /// The reply is [`super::OldLogs`] as JSON. The server need not run.
     OldLogs,
     /// Deletes the files that [`Self::OldLogs`] lists, up to and including this one.
     RemoveOldLogs { last: String },
