@@ -41,7 +41,9 @@ FOREIGN = {
     *("exceeded quota", "Regent's, for the cluster"),
 }
 STRING = r'"((?:[^"\\]|\\.)*)"'
-MATCH = re.compile(rf"\.(?:contains|starts_with|ends_with|strip_prefix|strip_suffix|r?split_once|find)\(&?(?:format!\()?{STRING}")
+MATCH = re.compile(
+    rf"\.(?:contains|starts_with|ends_with|strip_prefix|strip_suffix|r?split_once|find|replacen?)\(&?(?:format!\()?{STRING}"
+)
 PARSE = re.compile(r"\bReasons::parse\(|\bReason::of\(|(?:Reason::\w+|\breason)\.is_in\(")
 
 

@@ -1,7 +1,8 @@
 //! Calls the agents of one database.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -27,17 +28,26 @@ pub struct AgentClient {
     port: u16,
     tls_trust: Trust,
     tokens: Vec<String>,
+    /// The pods that did not answer [`Self::cluster_view`] in time. More reads from them would delay the conditions by seconds.
+    silent: OnceLock<BTreeSet<String>>,
 }
 
 impl AgentClient {
     /// `config_map` and `secret` are the cluster's, with its CA certificate and API tokens.
     pub(crate) fn new(pods: &[Pod], port: u16, config_map: Option<&ConfigMap>, secret: Option<&Secret>) -> Self {
         let tokens = secret.and_then(|secret| secret_value(secret, "token")).map(|all| parse_tokens(&all)).unwrap_or_default();
-        Self { addresses: pods.iter().filter_map(pod_address).collect(), port, tls_trust: Trust::of(config_map), tokens }
+        let addresses = pods.iter().filter_map(pod_address).collect();
+        Self { addresses, tls_trust: Trust::of(config_map), tokens, ..Self::empty(port) }
     }
 
     pub(super) fn empty(port: u16) -> Self {
-        Self { addresses: BTreeMap::new(), port, tls_trust: Trust::from_pem(Some("")), tokens: Vec::new() }
+        Self {
+            addresses: BTreeMap::new(),
+            port,
+            tls_trust: Trust::from_pem(Some("")),
+            tokens: Vec::new(),
+            silent: OnceLock::new(),
+        }
     }
 
     pub(in crate::database) fn have_polled(&self, poller: &crate::cluster::poller::Poller, database: (String, String)) {
@@ -47,19 +57,17 @@ impl AgentClient {
     /// Fetches and merges the cluster views of all agents. The requests are concurrent, so unreachable agents cost one timeout.
     pub(super) async fn cluster_view(&self) -> Option<View> {
         let replies = self.addresses.iter().map(|(pod, address)| async move {
-            match agents::detailed_view(*address, self.port, &self.tls_trust, &self.tokens).await {
-                Ok(view) => Some((pod.clone(), view)),
-                Err(error) => {
-                    tracing::debug!(%error, pod, "an agent does not answer");
-                    None
-                }
-            }
+            let view = agents::detailed_view(*address, self.port, &self.tls_trust, &self.tokens).await;
+            (pod.clone(), view.inspect_err(|error| tracing::debug!(%error, pod, "an agent does not answer")))
         });
-        View::merge(join_all(replies).await.into_iter().flatten().collect())
+        let replies = join_all(replies).await;
+        let timeouts = replies.iter().filter(|(_, view)| matches!(view, Err(AgentError::Timeout(_))));
+        self.silent.get_or_init(|| timeouts.map(|(pod, _)| pod.clone()).collect());
+        View::merge(replies.into_iter().filter_map(|(pod, view)| Some((pod, view.ok()?))).collect())
     }
 
     pub(super) async fn backup_status(&self, pod: &str) -> Option<BackupStatus> {
-        let reply = self.read(*self.addresses.get(pod)?, "/backups").await;
+        let reply = self.read(self.address_for_reads(pod).ok()?, "/backups").await;
         reply.inspect_err(|error| tracing::debug!(%error, pod, "an agent does not report its backup status")).ok()
     }
 
@@ -92,8 +100,8 @@ impl AgentClient {
 
     /// Sends `request` with the cluster's token, and returns the reply whatever its status is.
     pub(crate) async fn send(&self, pod: &str, request: Request<'_>, timeout: Duration) -> Result<Reply, AgentError> {
-        agents::send_with_tokens((self.address(pod)?, self.port), &self.tls_trust, request, self.tokens.iter().cloned(), timeout)
-            .await
+        let address = if request.method == Method::GET { self.address_for_reads(pod) } else { self.address(pod) }?;
+        agents::send_with_tokens((address, self.port), &self.tls_trust, request, self.tokens.iter().cloned(), timeout).await
     }
 
     /// Sends an audit entry to every member, because the audited change may remove one. Returns whether any member stored it.
@@ -106,6 +114,11 @@ impl AgentClient {
 
     async fn read<T: DeserializeOwned>(&self, address: IpAddr, path: &str) -> Result<T, AgentError> {
         agents::read(address, self.port, &self.tls_trust, path, &self.tokens).await
+    }
+
+    fn address_for_reads(&self, pod: &str) -> Result<IpAddr, AgentError> {
+        let is_silent = self.silent.get().is_some_and(|silent| silent.contains(pod));
+        if is_silent { Err(AgentError::Timeout(pod.to_owned())) } else { self.address(pod) }
     }
 
     fn address(&self, pod: &str) -> Result<IpAddr, AgentError> {

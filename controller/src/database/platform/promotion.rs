@@ -3,6 +3,7 @@
 use kube::ResourceExt as _;
 use regent_client::Request;
 use regent_core::view::ClusterView;
+use regent_core::{Reason, Reasons};
 use serde_json::json;
 
 use super::Platform;
@@ -16,7 +17,6 @@ use crate::database::stored::patch_status;
 /// Annotation: `planned` or `forced`. A suffix after `/` makes the request distinct.
 pub(crate) const PROMOTE: &str = "regent.dev/promote";
 const IN_PROGRESS: &str = "promoting";
-const NEEDS_REPLICA: &str = ": repair the replicas of the active site, or set members: 3 there";
 
 /// A manifest that still has the annotation must not promote a recreated standby.
 pub(super) fn initial_status(database: &Database) -> SiteStatus {
@@ -27,13 +27,13 @@ pub(super) fn initial_status(database: &Database) -> SiteStatus {
 
 /// The agent's advice is for users of regentctl.
 fn refusal(cause: &str) -> String {
-    let cause = cause.replace("the source server", "the active site");
-    let remedy = if cause.contains("/hand-over") && regent_core::Reasons::parse(&cause).has(regent_core::Reason::NoCandidate) {
-        NEEDS_REPLICA
-    } else {
-        ""
-    };
-    format!("refused: {}{remedy}", cause.replace("cut over without --lost", "ask for a planned promotion"))
+    match Reasons::parse(cause).find(&[Reason::SourceStillUp, Reason::NoCandidate]) {
+        Some(Reason::SourceStillUp) => {
+            "refused: the active site is still up: ask for a planned promotion, or stop it permanently first".to_owned()
+        }
+        Some(_) => format!("refused: {cause}: repair the replicas of that site, or set members: 3 there"),
+        None => format!("refused: {cause}"),
+    }
 }
 
 impl Platform<'_> {
