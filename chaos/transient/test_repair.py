@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 from commands import error_of, run, step, wait_for, wait_for_answer
-from host_cluster import open_session, started
+from host_cluster import ClusterWithBackups, open_session, started
 from machine import ENGINE
 
 # `innodb_strict_mode` is not replicated, so each replica refuses this table.
@@ -48,15 +48,16 @@ def test_replicas_are_recloned_after_unforeseen_applier_errors_and_remember_them
     alerts = "Replica unhealthy|All replicas are healthy again"
     # Longer than it takes to resolve an alert.
     time.sleep(3)
-    wait_for("a lasting alert", lambda: re.findall(alerts, cluster.ctl("events"))[-1] == "Replica unhealthy", 60)
-    events = cluster.ctl("events")
+    wait_for("a lasting alert", lambda: re.findall(alerts, cluster.ctl("audit"))[-1] == "Replica unhealthy", 60)
+    events = cluster.ctl("audit")
     assert f"On {name}, the applier stopped: " in events and f"On {name}, the data were recloned: " in events, events
     assert "[MemberUnreachable]" not in events, events
 
 
 def test_table_is_checked_soon_after_ddl_has_rebuilt_it(cluster):
     primary = cluster.wait_healthy()
-    cluster.client(primary).sql("CREATE TABLE `u-1` (id int PRIMARY KEY); INSERT INTO `u-1` VALUES (1), (2)")
+    utf8 = "SET NAMES utf8mb4; "
+    cluster.client(primary).sql(utf8 + "CREATE TABLE `ü-1` (id int PRIMARY KEY); INSERT INTO `ü-1` VALUES (1), (2)")
     replicas = [host for host in cluster.hosts if host != primary]
     for host in replicas:
         cluster.ctl("verify", host.name, "--wait", "60s")
@@ -64,10 +65,10 @@ def test_table_is_checked_soon_after_ddl_has_rebuilt_it(cluster):
     column = "char(36) NOT NULL DEFAULT (UUID())" if ENGINE == "mariadb" else "int NOT NULL DEFAULT 0"
     if ENGINE == "mysql":
         for host in replicas:
-            unlogged = "SET GLOBAL super_read_only = OFF; SET sql_log_bin = 0; INSERT INTO `u-1` VALUES (@@server_id + 10);"
-            cluster.admin_sql(host, unlogged + "SET GLOBAL super_read_only = ON")
-    cluster.client(primary).sql(f"ALTER TABLE `u-1` ADD token {column}, ALGORITHM = COPY")
-    wait_for("the difference", lambda: "app.u-1 differs from the primary's" in cluster.ctl("list"), 60)
+            unlogged = "SET GLOBAL super_read_only = OFF; SET sql_log_bin = 0; INSERT INTO `ü-1` VALUES (@@server_id + 10);"
+            cluster.admin_sql(host, utf8 + unlogged + "SET GLOBAL super_read_only = ON")
+    cluster.client(primary).sql(f"{utf8}ALTER TABLE `ü-1` ADD token {column}, ALGORITHM = COPY")
+    wait_for("the difference", lambda: "app.ü-1 differs from the primary's" in cluster.ctl("list"), 60)
 
 
 @contextmanager
@@ -121,10 +122,29 @@ def test_operator_skips_the_transactions_that_no_replica_can_apply(cluster, rest
         cluster.client(successor).sql("INSERT INTO written VALUES (4)")
         assert cluster.client(successor).lines(ROWS) == expected
         assert b"CREATE TABLE legacy" in contents((successor.volume / "data.unapplied-1").iterdir())
+        assert f"has skipped {', '.join(skipped)} [TransactionSkipped]" in cluster.view()["history"][-1]["why"]
     # The former primary has the skipped table.
     for host in cluster.hosts:
         wait_for_answer(expected, lambda host=host: cluster.client(host).lines("SHOW TABLES LIKE 'legacy';" + ROWS))
     assert cluster.wait_healthy() == successor
+
+
+def test_skip_of_what_no_replica_can_apply_is_remembered_by_the_next_agent(cluster):
+    with primary_lost_after(cluster, UNREPLAYABLE + LATER_ROWS, restarted=False) as replicas:
+        skipping = replicas[0]
+        advice = rf"skip-transaction {skipping.name} (\S+)`"
+        gtid = wait_for("the advice", lambda: re.findall(advice, cluster.ctl("list", hosts=replicas)), 30)[0]
+        cluster.ctl("skip-transaction", skipping.name, gtid, "--yes", hosts=replicas)
+        wait_for_answer(["1", "2", "31337"], lambda: cluster.admin_sql(skipping, "SELECT n FROM app.written ORDER BY n").split())
+        skipping.kill("agent")
+        skipping.start("agent")
+        line = rf"(?m)^ {skipping.name} .*RecloneNeeded"
+        wait_for("the need for a reclone", lambda: re.search(line, cluster.ctl("list", hosts=[skipping])), 30)
+    # The primary is back, so nothing is lost.
+    for host in cluster.hosts:
+        wait_for_answer(
+            ["legacy", "1", "2", "31337"], lambda host=host: cluster.client(host).lines("SHOW TABLES LIKE 'legacy';" + ROWS)
+        )
 
 
 @pytest.mark.parametrize("restarted", [False, True])
@@ -179,6 +199,14 @@ def test_large_table_without_a_key_is_named(cluster):
     cluster.create_big_table()
     cluster.client(primary).sql("CREATE TABLE keyless AS SELECT * FROM big; CREATE TABLE small (n int); ANALYZE TABLE keyless")
     wait_for("the warning", lambda: "by minutes: app.keyless [TablesWithoutKey]" in cluster.ctl("list"), 90)
+
+
+def test_binlog_expiry_that_the_archiver_overrides_is_reported():
+    with started(1, product=ClusterWithBackups) as cluster:
+        wait_for("an archive", lambda: cluster.ctl("backup", "status"), 90)
+        printed = cluster.configure("parameters.binlog_expire_logs_seconds=60")
+        running = cluster.admin_sql(cluster.hosts[0], "SELECT @@binlog_expire_logs_seconds")
+        assert f"adjusted binlog_expire_logs_seconds to {running}" in printed and "applied" not in printed, printed
 
 
 def test_buffer_pool_size_that_the_server_does_not_take_is_reported():

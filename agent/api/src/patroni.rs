@@ -98,7 +98,7 @@ pub(crate) fn find_member(view: &ClusterView, text: &str) -> Option<MemberId> {
 
 /// Patroni's clients, and the controllers of older releases, take `streaming` to mean that a replica has all data.
 fn is_streaming(member: &MemberView, cluster: &ClusterView) -> bool {
-    member.role == Role::Replica && Health::of(member, cluster).has_all_data.is_yes()
+    member.is_current_replica(cluster.epoch)
 }
 
 fn in_sync(member: &MemberView, cluster: &ClusterView) -> bool {

@@ -141,6 +141,8 @@ pub struct Member {
     stream_closed_at: Option<Clocks>,
     /// When the last message from the primary arrived, or this member was told to follow it.
     last_received: Option<Clocks>,
+    /// No promotion up to this epoch has left out a transaction that the data may have.
+    skips_checked: Epoch,
     /// When the last freeze was ordered, even if this member refused it.
     freeze_ordered_at: Option<Clocks>,
     /// The last order was the freeze of a forced failover, or the promotion that followed it.
@@ -223,7 +225,7 @@ impl Member {
     #[must_use]
     pub fn new(config: MemberConfig, mut record: Record) -> Self {
         record.detect_reboot(config.boot, config.incarnation);
-        record.received.get_or_insert(record.newest);
+        let skips_checked = *record.received.get_or_insert(record.newest);
         let mut lease = Holder::default();
         // Start request numbers at a random offset, so that a late reply to the previous agent process matches no new request.
         lease.start_above((config.incarnation & 0xFFFF_FFFF) << 20);
@@ -268,6 +270,7 @@ impl Member {
             stalls: health_policy::StallState::default(),
             stream_closed_at: None,
             last_received: None,
+            skips_checked,
             freeze_ordered_at: None,
             accepts_loss: false,
             silent_primary: silent_primary::SilentPrimary::default(),

@@ -224,11 +224,13 @@ reasons! {
         "Add primary keys: see docs/operate/schema-changes.md.";
     SubscriptionAsynchronous: "A PostgreSQL subscription confirms rows before a replica has them, and Regent cannot alter it.",
         "Run `ALTER SUBSCRIPTION … SET (synchronous_commit = on)`.";
-    StartFailing: "The server has failed to start several times.", "Read the cause in `regentctl events`.";
-    ApplierFailing: "A replica's applier has stopped several times.", "Read the errors in `regentctl events`, and correct the statements.";
-    RecloneRepeated: "A member was recloned several times.", "Read the causes in `regentctl events`.";
+    StartFailing: "The server has failed to start several times.", "Read the cause in `regentctl audit`.";
+    ApplierFailing: "A replica's applier has stopped several times.", "Read the errors in `regentctl audit`, and correct the statements.";
+    RecloneRepeated: "A member was recloned several times.", "Read the causes in `regentctl audit`.";
     NoCandidate: "No replica can take over.", "Repair the replicas that `regentctl list` names, or add one.";
     CertificateExpiring: "A member's certificate or its CA expires soon.", "Run `regentctl certs rotate`.";
+    SourceStillUp: "A forced cutover is refused, because the source or the active site still runs.", "Ask for a planned cutover, or stop it permanently first.";
+    TransactionSkipped: "An operator has skipped a transaction on a replica. Members that may have it are recloned after that replica's promotion.", "Repeat the transaction's changes by hand.";
 }
 
 impl Reason {

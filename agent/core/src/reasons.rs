@@ -1,7 +1,7 @@
 //! The reasons of a problem, as a value.
 //!
-//! The released messages between agents have only text fields, so a code crosses the network inside its sentence. This module is
-//! the one place that reads it out again. Decisions take [`Reasons`], and `chaos/compat/messages.py` keeps it so.
+//! The released messages between agents have only text fields, so a code crosses the network inside its sentence. Decisions take
+//! [`Reasons`]. `chaos/compat/messages.py` lists the files where text arrives, and forbids reading codes from it elsewhere.
 
 use std::fmt;
 
@@ -64,6 +64,10 @@ impl Report {
     #[must_use]
     pub fn problems(&self) -> Reasons {
         Reasons::parse(&self.trouble)
+    }
+
+    pub(crate) fn warning_of(&self, reason: Reason) -> Option<&String> {
+        self.warnings.iter().find(|warning| Reasons::parse(warning).has(reason))
     }
 
     /// The reasons of `trouble` and of the warnings.

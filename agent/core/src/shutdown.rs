@@ -42,7 +42,7 @@ pub fn can_switch_over(state: &ClusterState, primary: MemberId, peers: &[MemberV
 #[must_use]
 pub fn waits_for_primary(state: &ClusterState, own_role: Role, peers: &[MemberView], waited: Duration) -> bool {
     let Some(primary) = peers.iter().find(|peer| matches!(peer.role, Role::Primary | Role::Promoting)) else { return false };
-    let has_other_replica = peers.iter().any(|peer| peer.role == Role::Replica && !peer.leaving);
+    let has_other_replica = peers.iter().any(|peer| peer.is_current_replica(state.epoch) && !peer.leaving);
     if keeps_quorum(state, primary.id, peers) {
         own_role == Role::Replica && !has_other_replica && (primary.leaving || waited < LAST_REPLICA_WAIT)
     } else {

@@ -101,8 +101,8 @@ pub(crate) async fn skip_transaction(client: &Client, args: &SkipArgs, output: O
     let reply = agent.send_change(Method::POST, "/skip-transaction", &json!({ "transaction": gtid })).await?;
     crate::print(output, &reply, || {
         format!(
-            "{name} has skipped {gtid}, and applies the later transactions. Its relay logs are saved in {}.\nNext: check with \
-             'regentctl list' that it has not stopped again, and run 'regentctl failover --to {name} --allow-data-loss'.",
+            "{name} has skipped {gtid}, and applies the later transactions. Its relay logs are saved in {}.\nNext: unless \
+             'regentctl list' names another transaction to skip, run 'regentctl failover --to {name} --allow-data-loss'.",
             reply["relay_logs"].as_str().unwrap_or_default()
         )
     })

@@ -82,6 +82,7 @@ pub(crate) struct Shared {
     pub(crate) errant_suspects: watch::Sender<Option<crate::server::errant::ErrantSuspects>>,
     /// The last transaction that the archiver was told cannot be replayed.
     pub(crate) reported_transaction: watch::Sender<String>,
+    pub(crate) skips: watch::Sender<crate::server::unapplied::Skips>,
     /// How to help a starting server finish its WAL recovery.
     pub(crate) startup_action: watch::Sender<StartupAction>,
     /// No quorum was confirmed for a whole lease.
@@ -225,10 +226,6 @@ impl Shared {
     /// This member's and the cluster's status, at most a moment old.
     pub(crate) fn status(&self) -> Arc<(MemberView, ClusterView)> {
         Arc::clone(&self.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner))
-    }
-
-    pub(crate) fn health_of(&self, member: &MemberView) -> regent_core::health::Health {
-        regent_core::health::Health::of(member, &self.status().1)
     }
 
     pub(crate) fn record_reclone(&self) {

@@ -1,7 +1,7 @@
 //! Coordinates this member's shutdown with those of the other members ([`regent_core::shutdown`]).
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use regent_core::member::Input;
@@ -87,5 +87,5 @@ pub(crate) async fn peer_statuses(shared: &Arc<Shared>) -> Vec<MemberView> {
 }
 
 fn own_role(shared: &Shared) -> Role {
-    shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).0.role
+    shared.status().0.role
 }

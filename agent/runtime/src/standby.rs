@@ -98,7 +98,7 @@ impl Standby {
                 site.reset();
                 continue;
             }
-            let local = self.shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).0.position_amount;
+            let local = self.shared.status().0.position_amount;
             // Ignore a local position from before the site was restored: it would exceed that of every server there.
             let local = local.filter(|_| external.lineage_relation(&state) == LineageRelation::Near);
             site.refresh_trust().await;

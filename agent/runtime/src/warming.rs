@@ -6,8 +6,8 @@ mod pace;
 mod pass;
 pub(crate) mod source;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -114,7 +114,7 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>) {
 
 /// The primary whose cache this member copies, or why it copies none.
 fn source_member(shared: &Shared) -> Result<MemberId, &'static str> {
-    let (state, role) = (shared.state(), shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).0.role);
+    let (state, role) = (shared.state(), shared.status().0.role);
     match state.primary.as_ref().filter(|primary| primary.phase == Phase::Serving).map(|primary| primary.member) {
         Some(primary) if primary == shared.me => Err("primary"),
         _ if !shared.switchover_policy().warming_enabled => Err("disabled"),

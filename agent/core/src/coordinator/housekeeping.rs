@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::choice::enough_answers;
 use super::{Coordinator, Output};
-use crate::health::FORBID_SWITCHOVER;
+use crate::Reason;
 use crate::ids::MemberId;
 use crate::message::{Order, Report, Role, ServerStatus};
 use crate::retry::{self, Policy};
@@ -196,10 +196,9 @@ impl Coordinator {
             let any_replica = matches!(self.state.sync.mode, SyncMode::Async | SyncMode::Outside);
             let counts = any_replica || self.state.sync.members.contains(&id);
             let report = self.fresh_report(now, id)?;
-            let streams = report.receiver.is_some_and(|receiver| receiver.connected);
-            let streams = streams && !report.problems().has_any(&FORBID_SWITCHOVER);
+            let is_healthy = report.is_current_replica(primary.epoch) && !report.problems().has(Reason::ServerCrashing);
             let stays = !self.state.retiring.contains(&id) && !report.leaving;
-            let is_ready = !info.witness && stays && !info.tags.nofailover && counts && report.role == Role::Replica && streams;
+            let is_ready = !info.witness && stays && !info.tags.nofailover && counts && is_healthy;
             (is_ready && report.epoch == primary.epoch && self.address_problem(id).is_none()).then_some(id)
         };
         let lags = |id: MemberId| self.reports.get(&id).is_some_and(|last| last.late);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::replacement::{Replacement, Stage, millis};
 use super::{Coordinator, Output};
+use crate::Reason;
 use crate::ids::{Epoch, MemberId, Nonce};
 use crate::message::{Ineligible, Order};
 use crate::position::Position;
@@ -84,6 +85,7 @@ impl Coordinator {
             Some(Ineligible::For(reason)) if forced => format!("{loss_note}; {member}: {reason}"),
             _ => loss_note,
         };
+        let skips = report.warning_of(Reason::TransactionSkipped).map(|skips| format!("; {skips}")).unwrap_or_default();
         let promotion = PromotionDecision {
             member,
             epoch: replacement.epoch,
@@ -93,7 +95,7 @@ impl Coordinator {
             system_id: report.system_id,
             answered: counted,
             reason,
-            why: replacement.describe(restart) + &version_note + &loss_note,
+            why: replacement.describe(restart) + &version_note + &loss_note + &skips,
             in_vain: replacement.failed_promotions,
             at_ms: self.wall_ms,
             phases_ms: self.outage_phases(now, replacement),

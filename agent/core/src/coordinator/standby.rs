@@ -17,8 +17,9 @@ use super::choice::enough_answers;
 use super::housekeeping::PROMOTE_RETRY;
 use super::replacement::{ORDER_RETRY, Stage};
 use super::{Coordinator, Output};
+use crate::Reason;
 use crate::ids::{EngineKind, MemberId};
-use crate::message::{Ineligible, Report, Role, ServerStatus};
+use crate::message::{Ineligible, Report, ServerStatus};
 use crate::position::Position;
 use crate::state::{Command, HandedOver, Phase, Primary, PromotionReason, Switchover, SyncMode};
 use crate::time::Clocks;
@@ -70,9 +71,9 @@ impl Coordinator {
         };
         if report.server != ServerStatus::Stopped {
             let problem = if report.trouble.is_empty() { String::new() } else { format!(" ({})", report.trouble) };
-            return Some(format!(
-                "the source server is still up{problem}: cut over without --lost, or stop it permanently first"
-            ));
+            let refusal =
+                format!("the source server is still up{problem}: cut over without --lost, or stop it permanently first");
+            return Some(Reason::SourceStillUp.tag(refusal));
         }
         // A connection to a failed host stays open for a long time, so judge by heartbeats, which a live source sends every second.
         let wait_left = |report: &Report| {
@@ -112,10 +113,7 @@ impl Coordinator {
         if !primary.is_source() {
             return Some(primary);
         }
-        let streams = |report: &Report| {
-            let connected = report.receiver.is_some_and(|receiver| receiver.connected);
-            report.role == Role::Replica && report.server == ServerStatus::Running && connected && !report.wants_reclone
-        };
+        let streams = |report: &Report| report.is_current_replica(report.epoch);
         let reports = || self.state.active_databases().filter_map(|(id, _)| Some((id, self.fresh_report(now, id)?)));
         if let Some((donor, _)) = reports().find(|(other, report)| *other != id && streams(report)) {
             return Some(donor);
@@ -177,7 +175,8 @@ impl Coordinator {
             Stage::Demoting if waited > fence_timeout => self.roll_back_cutover(now, "the source server was not fenced in time"),
             Stage::Demoting => "cutover: blocking writes on the source server".clone_into(&mut self.status),
             Stage::Freezing if lost && self.source_is_back(now) => {
-                self.abort_switchover(now, "the source server responds, so data loss is avoidable: cut over without --lost");
+                let refusal = "the source server responds, so data loss is avoidable: cut over without --lost";
+                self.abort_switchover(now, &Reason::SourceStillUp.tag(refusal));
             }
             Stage::Freezing => {
                 self.send_freeze(now);

@@ -19,6 +19,7 @@ impl Member {
             self.update_receiver_sync_version();
             self.check_incarnation();
             self.handle_mismatch();
+            self.watch_skipped_transactions();
             self.watch_blocked_reclone(now);
             self.drive_planned_restart(now);
             if self.running_op.is_none()

@@ -260,6 +260,7 @@ impl Member {
                     ..super::Reclone::default()
                 };
                 self.empty_dir = false;
+                self.skips_checked = self.skips_checked.max(epoch);
                 self.persist(|record| {
                     record.has_data = true;
                     record.received = record.received.max(Some(epoch));

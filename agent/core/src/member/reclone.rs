@@ -100,6 +100,20 @@ impl Member {
         }
     }
 
+    /// Requests a reclone if a member was promoted without a transaction that these data may have. Both count it as executed, so
+    /// their positions do not show the difference.
+    pub(super) fn watch_skipped_transactions(&mut self) {
+        if self.skips_checked >= self.state.epoch || self.writable_epoch().is_some() {
+            return;
+        }
+        let checked = std::mem::replace(&mut self.skips_checked, self.state.epoch);
+        let mut missed = self.state.history.iter().filter(|entry| entry.epoch > checked && entry.member != self.config.id);
+        if let Some(entry) = missed.find(|entry| self.record.has_data && entry.causes().has(Reason::TransactionSkipped)) {
+            let reason = Reason::TransactionSkipped.tag(format!("it may have a transaction that {} has skipped", entry.member));
+            self.request_reclone(&reason, false);
+        }
+    }
+
     /// Lets a member be recloned inside the sync set. In `strict` mode it can leave only while another replica acknowledges, so
     /// writes would stop for good once all need a reclone. It reports its acknowledged writes as lost instead, as after a reboot,
     /// and no failover relies on it until it has them again.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Goal, Member, Op, ServerFacts};
 use crate::Reason;
 use crate::ids::{Ballot, EngineKind, Epoch, MemberId};
-use crate::message::{Ineligible, ServerStatus};
+use crate::message::{Ineligible, Receiver, ServerStatus};
 use crate::position::Position;
 use crate::time::Clocks;
 
@@ -113,12 +113,27 @@ impl Member {
         self.last_received = match &self.status {
             _ if !matches!(self.goal, Goal::Follow { .. }) => None,
             Some((at, ServerFacts { receiver: Some(receiver), .. })) if receiver.connected => {
-                // The cap leaves time to restart the receiver of an idle cluster.
-                let idle = Duration::from_millis(receiver.silent_ms).min(self.state.settings.patience() * 3 / 4);
+                let idle = self.silence(*at, *receiver);
                 Some(Clocks { boot: at.boot.saturating_sub(idle), raw: at.raw.saturating_sub(idle) })
             }
             _ => self.last_received.or(Some(now)),
         };
+    }
+
+    /// How long a connected receiver has waited in vain, in the status of `at`. MySQL and MariaDB send a heartbeat every second,
+    /// but an idle PostgreSQL sends nothing.
+    fn silence(&self, at: Clocks, receiver: Receiver) -> Duration {
+        let (idle, limit) = (Duration::from_millis(receiver.silent_ms), self.disconnected_after());
+        let is_behind = self.behind_since.is_some_and(|since| at.at_least_since(since) > limit / 2);
+        let expects_more = (self.config.engine != EngineKind::Postgres || is_behind) && !receiver.receives;
+        // The cap leaves time to restart the receiver of an idle cluster.
+        if expects_more { idle } else { idle.min(limit / 2) }
+    }
+
+    /// Three heartbeats by default. That leaves the controller and the load balancers time to follow within ten seconds.
+    fn disconnected_after(&self) -> Duration {
+        let patience = self.state.settings.patience();
+        (patience * 3 / 5).max(patience.min(Duration::from_secs(3)))
     }
 
     /// What keeps a running replica from being current. A receiver that is only being restarted is no problem yet.
@@ -128,18 +143,12 @@ impl Member {
             // A stopped receiver's last error no longer matters, but the applier's prevents a promotion.
             return error.into_iter().filter(|error| crate::Reasons::parse(error).has(Reason::ApplierStopped)).collect();
         }
-        let patience = self.state.settings.patience();
-        let is_disconnected = match self.facts().and_then(|facts| facts.receiver).filter(|receiver| receiver.connected) {
-            // The servers take longer to give up a silent connection. MySQL and MariaDB send a heartbeat every second, but an
-            // idle PostgreSQL sends nothing.
-            Some(receiver) => {
-                let is_overdue = |since| self.status.as_ref().is_some_and(|(at, _)| at.at_least_since(since) > patience / 2);
-                (self.config.engine != EngineKind::Postgres || self.behind_since.is_some_and(is_overdue))
-                    && !receiver.receives
-                    && Duration::from_millis(receiver.silent_ms) > patience
-            }
-            None => self.last_received.is_some_and(|at| now.at_least_since(at) > patience),
+        let silence = match &self.status {
+            // The servers take longer to give up a silent connection.
+            Some((at, ServerFacts { receiver: Some(receiver), .. })) if receiver.connected => self.silence(*at, *receiver),
+            _ => self.last_received.map_or(Duration::ZERO, |at| now.at_least_since(at)),
         };
+        let is_disconnected = silence > self.disconnected_after();
         let disconnected = is_disconnected.then(|| Reason::ReplicaDisconnected.tag("not connected to the primary"));
         let mut problems: Vec<String> = disconnected.into_iter().chain(error).collect();
         problems.dedup();

@@ -1,6 +1,7 @@
 //! Chooses the server that a standby cluster replicates from.
 
 use super::serving_primary;
+use crate::health::Health;
 use crate::message::{Role, ServerStatus};
 use crate::state::SyncMode;
 use crate::view::{ClusterView, MemberView};
@@ -16,11 +17,13 @@ pub fn choose_upstream(
     is_verified: impl Fn(&str) -> bool,
 ) -> Option<String> {
     let is_caught_up = |member: &&MemberView| member.position_amount.is_some_and(|amount| amount >= own_position);
+    // A stale replica would keep the standby behind, although its own replication looks healthy.
+    let is_advancing = |member: &&MemberView| !Health::of(member, view).is_stale();
     let is_running = |member: &&MemberView| member.server == ServerStatus::Running && !member.database_address.is_empty();
     let running_replicas = || view.members.iter().filter(|member| member.role == Role::Replica).filter(is_running);
     let is_verified = |member: &&MemberView| is_verified(&member.database_address);
     let is_consistent = |member: &&MemberView| member.verify.as_ref().is_none_or(|verify| verify.wrong_table().is_none());
-    let replicas = || running_replicas().filter(is_consistent).filter(is_verified);
+    let replicas = || running_replicas().filter(is_advancing).filter(is_consistent).filter(is_verified);
     // The current upstream is kept even if it briefly leaves the sync set.
     let same = replicas().find(|member| current == Some(member.database_address.as_str()));
     // In `async` mode, a replica that has left the sync set never rejoins it, so do not require membership.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use regent_core::member::{Input, Op, OpOutcome, Output, Record};
 use regent_core::message::{Answer, Ineligible, Order};
 use regent_core::settings::Durability;
-use regent_core::state::{Applied, Command};
-use regent_core::{ClusterState, EngineKind, Epoch};
+use regent_core::state::{Applied, Command, PromotionDecision};
+use regent_core::{ClusterState, EngineKind, Epoch, Reason};
 
 use super::support::{
     A, B, C, Harness, NONCE, answer, ballot, diverged, follow, op, position, promotion, ready_at, refused, serving_cluster,
@@ -37,6 +37,19 @@ fn reclones(b: &mut Harness) -> bool {
         }
         matches!(started, Some((_, Op::Reclone { .. })))
     })
+}
+
+#[test]
+fn member_is_recloned_only_if_its_data_predate_a_promotion_with_a_skipped_transaction() {
+    let wants_reclone = |why: String, received| {
+        let mut state = serving_cluster();
+        let forced = PromotionDecision { why, forced: true, ..promotion(&state, C, 5, &[B, C]) };
+        assert_eq!(state.apply(Command::Appoint(forced)), Applied::Changed);
+        let b = Harness::start(Record { has_data: true, received: Some(Epoch(received)), ..Record::default() }, &state);
+        b.member.report(super::support::clock_at(b.now)).wants_reclone
+    };
+    let skip = || Reason::TransactionSkipped.tag("any words");
+    assert_eq!([wants_reclone(skip(), 1), wants_reclone(skip(), 2), wants_reclone("crash".to_owned(), 1)], [true, false, false]);
 }
 
 #[test]

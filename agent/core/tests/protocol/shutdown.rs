@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use regent_core::coordinator::{self, Coordinator};
 use regent_core::member::{Input, Op, OpOutcome, Output, Record};
-use regent_core::message::{Order, Role};
+use regent_core::message::{Order, Role, ServerStatus};
 use regent_core::shutdown::{can_switch_over, stop_refusal, waits_for_primary};
 use regent_core::state::{Applied, Command, Rejection};
 use regent_core::view::MemberView;
-use regent_core::{ClusterState, EngineKind, Epoch, MemberId};
+use regent_core::{ClusterState, EngineKind, Epoch, MemberId, Reason};
 
 use super::support::{
     A, B, C, Harness, NONCE, ballot, clock_at, op, position, promoted_primary, promotion, refused, sent_freeze_ballot,
@@ -42,7 +42,8 @@ fn steps_down(outputs: &[Output]) -> bool {
 }
 
 fn peer(id: MemberId, leaving: bool) -> MemberView {
-    MemberView { id, role: if id == A { Role::Primary } else { Role::Replica }, leaving, ..MemberView::default() }
+    let role = if id == A { Role::Primary } else { Role::Replica };
+    MemberView { id, role, leaving, server: ServerStatus::Running, epoch: Epoch(1), ..MemberView::default() }
 }
 
 #[test]
@@ -122,5 +123,7 @@ fn primary_stops_first_when_all_hosts_power_off() {
     let waits = |peers: &[MemberView], seconds| waits_for_primary(&state, Role::Replica, peers, Duration::from_secs(seconds));
     assert!(!waits(&[peer(A, false), peer(C, false)], 0), "an ordinary restart does not wait");
     assert!(waits(&[peer(A, false), peer(C, true)], 1) && !waits(&[peer(A, false)], 6));
+    let broken = MemberView { why_not: Reason::ReplicaDisconnected.tag("not connected"), ..peer(C, false) };
+    assert!(waits(&[peer(A, false), broken], 1), "a disconnected replica cannot take the primary's last commits");
     assert!(waits(&[peer(A, true)], 6) && !waits(&[peer(C, true)], 0));
 }

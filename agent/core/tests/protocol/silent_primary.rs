@@ -3,9 +3,9 @@
 
 use regent_core::member::{Input, Op, OpOutcome, Output, Record, Responder, ServerFacts};
 use regent_core::message::Receiver;
-use regent_core::{ClusterState, EngineKind, Epoch, Settings};
+use regent_core::{ClusterState, EngineKind, Epoch, Reason, Settings};
 
-use super::support::{A, Harness, ballot, follow, op, server_facts, serving_cluster};
+use super::support::{A, Harness, ballot, clock_at, follow, op, server_facts, serving_cluster};
 
 const SILENT_RECEIVER: Receiver = Receiver { connected: true, silent_ms: 1500, receives: false };
 
@@ -51,6 +51,17 @@ fn the_receiver_stays_paused_until_the_primarys_server_answers() {
     let outputs = b.step(primary_probe_result(Responder::Neither));
     assert!(probes_primary(&outputs) && op(&outputs).is_none());
     assert!(matches!(op(&b.step(primary_probe_result(Responder::Server))), Some((_, Op::Follow { primary: A, .. }))));
+}
+
+#[test]
+fn silent_replica_stays_disconnected_when_its_server_gives_up_the_connection() {
+    let mut b = replica(EngineKind::Mysql, 5000);
+    b.now += 60_000;
+    let mut is_disconnected = |connected, silent_ms| {
+        b.step(status(Some(Receiver { connected, silent_ms, receives: false })));
+        b.member.report(clock_at(b.now)).problems().has(Reason::ReplicaDisconnected)
+    };
+    assert_eq!([is_disconnected(true, 2000), is_disconnected(true, 8000), is_disconnected(false, 0)], [false, true, true]);
 }
 
 #[test]

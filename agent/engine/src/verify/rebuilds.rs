@@ -6,7 +6,7 @@ use tokio::sync::Mutex;
 
 use crate::EngineError;
 use crate::mysql_family::clients::process_list;
-use crate::mysql_family::session::{Call, Target};
+use crate::mysql_family::session::{Call, Target, literal};
 use crate::mysql_family::warming::{TABLE_NAME, split_name};
 
 /// Further tables wait for the next full pass.
@@ -38,31 +38,47 @@ impl Rebuilds {
             EngineKind::Mariadb => (TABLE_NAME, "information_schema.innodb_sys_tables"),
             _ => ("name", "information_schema.innodb_tables"),
         };
-        let decoded = |name: &str| if self.kind == EngineKind::Mariadb { name.to_owned() } else { unescape(name) };
         let highest = sql.row(call, &format!("SELECT MAX(table_id) AS id FROM {tables}")).await?.and_then(|row| row.number("id"));
         let highest = highest.unwrap_or(0);
         let after = seen.map_or(highest, |(_, highest)| highest);
         let rows =
             sql.rows(call, &format!("SELECT {name} AS name FROM {tables} WHERE table_id > {after} LIMIT {TABLES_MAX}")).await?;
+        let names = rows.iter().filter_map(|row| split_name(row.text("name")));
+        let mut tables = Vec::new();
+        for (schema, name, _) in names.filter(|(schema, ..)| !["mysql", "sys", "regent"].contains(schema)) {
+            if self.kind == EngineKind::Mariadb || !(schema.contains('@') || name.contains('@')) {
+                tables.push(table(schema, name));
+                continue;
+            }
+            let matching = format!(
+                "SELECT table_schema AS db, table_name AS name FROM information_schema.tables \
+                 WHERE table_type = 'BASE TABLE' AND table_schema LIKE {} AND table_name LIKE {}",
+                literal(&pattern(schema)),
+                literal(&pattern(name))
+            );
+            tables.extend(sql.rows(call, &matching).await?.iter().map(|row| table(row.text("db"), row.text("name"))));
+        }
         *seen = Some((count, highest));
-        let names = rows
-            .iter()
-            .filter_map(|row| split_name(row.text("name")))
-            .filter(|(schema, ..)| !["mysql", "sys", "regent"].contains(schema));
-        let mut tables: Vec<Table> =
-            names.map(|(schema, name, _)| Table { schema: decoded(schema), name: decoded(name), ..Table::default() }).collect();
         tables.sort();
         tables.dedup();
         Ok(tables)
     }
 }
 
-/// Decodes the `@002d` of a name as MySQL stores it. The server offers no function for that.
-fn unescape(name: &str) -> String {
-    let mut parts = name.split('@');
-    let start = parts.next().unwrap_or_default().to_owned();
-    parts.fold(start, |text, part| match part.get(..4).and_then(|digits| char::from_u32(u32::from_str_radix(digits, 16).ok()?)) {
-        Some(letter) => format!("{text}{letter}{}", &part[4..]),
-        None => format!("{text}@{part}"),
-    })
+fn table(schema: &str, name: &str) -> Table {
+    Table { schema: schema.to_owned(), name: name.to_owned(), ..Table::default() }
+}
+
+/// A `LIKE` pattern for a name as MySQL stores it, with `@002d` for a dash and `@0p` for an accented letter. The server offers no
+/// function that decodes it. A table that matches by chance only costs a comparison.
+fn pattern(mut stored: &str) -> String {
+    let mut pattern = String::new();
+    // A reserved name, such as `con`, ends with this.
+    stored = stored.strip_suffix("@@@").unwrap_or(stored);
+    while let Some((plain, rest)) = stored.split_once('@') {
+        let is_hex = rest.get(..4).is_some_and(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
+        pattern.extend([plain, "_"]);
+        stored = rest.get(if is_hex { 4 } else { 2 }..).unwrap_or_default();
+    }
+    pattern + stored
 }

@@ -185,7 +185,7 @@ impl CdcManager {
 
     async fn view(&self, member: MemberId) -> Option<MemberView> {
         if member == self.shared.me {
-            let snapshot = self.shared.cached_status.read().unwrap_or_else(PoisonError::into_inner);
+            let snapshot = self.shared.status();
             return Some(snapshot.0.clone());
         }
         match self.shared.consensus().call(member, PeerRequest::MemberStatus, RPC_TIMEOUT).await {

@@ -1,7 +1,5 @@
 //! Publishes the router's route to proxies, with the other state that they need to move sessions.
 
-use std::sync::PoisonError;
-
 use regent_core::member::{Input, Output};
 use regent_core::message::{Notice, NoticeKind, Order};
 use regent_core::{Clocks, ClusterState};
@@ -53,7 +51,7 @@ impl Runtime {
             self.proxy_view.streamed_at = Some(now);
         }
         let streamed_at = self.proxy_view.streamed_at.filter(|_| self.is_readable(now, self.shared.me))?;
-        let lag_ms = self.shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).0.lag_ms;
+        let lag_ms = self.shared.status().0.lag_ms;
         let lag_s = lag_ms.map(|ms| ms / 1000).or(self.proxy_view.published_lag_s)?;
         Some(lag_s.max(now.at_least_since(streamed_at).as_secs()))
     }

@@ -145,6 +145,7 @@ async fn run_agent(
         passwords::start(&shared, engine, state_rx.clone());
         crate::security::user_accounts::start(&shared, engine, &config);
         crate::data::snapshot_barrier::init(&shared, engine);
+        crate::task::spawn(crate::server::incidents::keep_saved(Arc::clone(&shared)));
         crate::task::spawn(crate::server::reachability::watch(Arc::clone(&shared)));
         crate::task::spawn(crate::server::errant::watch(Arc::clone(&shared), Arc::clone(engine)));
         cdc::start(&shared, engine, state_rx.clone());
@@ -178,6 +179,7 @@ async fn run_agent(
         agent_handoff::on_signal(&shared, engine);
     }
     tracing::info!(member = %shared.me, cluster = config.cluster, record = status::summarize_record(&record), "Agent started");
+    let needs_reclone = shared.skips.borrow().are_pending(&record);
     let mut member = Member::new(
         MemberConfig {
             id: me,
@@ -206,7 +208,7 @@ async fn run_agent(
         leadership: consensus.leadership(),
         record_tx: records,
         dead_man_tx,
-        local_events: std::collections::VecDeque::new(),
+        local_events: needs_reclone.then_some(Event::Reclone).into_iter().collect(),
         next_token: 0,
         pending_orders: BTreeMap::new(),
         pending_renewals: BTreeMap::new(),
@@ -296,7 +298,7 @@ fn new_shared(
         saturation: crate::server::cpu_saturation::ServerSaturation::default(),
         poll_interval: watch::Sender::new(regent_core::pace::STATUS_POLL),
         crash_reason: watch::Sender::default(),
-        incidents: crate::server::incidents::Incidents::default(),
+        incidents: crate::server::incidents::Incidents::load(&config.directory),
         log_readers: watch::Sender::default(),
         schema_hazards: watch::Sender::default(),
         downgrade_warning: watch::Sender::default(),
@@ -304,6 +306,7 @@ fn new_shared(
         mount_error: watch::Sender::default(),
         errant_suspects: watch::Sender::default(),
         reported_transaction: watch::Sender::default(),
+        skips: watch::Sender::new(crate::server::unapplied::Skips::load(&config.directory)),
         startup_action: watch::Sender::default(),
         quorum_lost: AtomicBool::new(false),
         may_hold_virtual_ip: AtomicBool::new(false),

@@ -61,7 +61,8 @@ impl Runtime {
         report.warnings.extend(self.shared.db_tls.warnings());
         report.warnings.extend(self.shared.downgrade_warning.borrow().clone());
         report.warnings.extend(self.shared.schema_hazards.borrow().iter().filter(|_| self.member.is_serving()).cloned());
-        report.warnings.extend(crate::server::unapplied::advice(&self.shared));
+        let unapplied = crate::server::unapplied::warnings(&self.shared, report, self.member.record());
+        report.warnings.extend(unapplied);
         report.warnings.extend(self.shared.cdc.warnings());
         report.warnings.extend(regent_node::pod::ownership::warning(&self.shared.agent_dir));
         report.warnings.extend(self.shared.client_rules.warning(self.member.state(), self.member.is_serving()));
@@ -241,7 +242,7 @@ impl Runtime {
             // Drop the write probe's result, which would be stale when this member next becomes primary.
             self.probes.remove(WRITE_PROBE);
         }
-        let changed = self.member.role() != self.shared.cached_status.read().map_or(Role::Detached, |views| views.0.role);
+        let changed = self.member.role() != self.shared.status().0.role;
         if !changed && self.status_published_at.is_some_and(|at| now.at_most_since(at) < CACHED_STATUS_MAX_AGE) {
             return;
         }
@@ -355,6 +356,7 @@ fn warnings(id: MemberId, report: &Report, state: &ClusterState) -> Vec<String> 
 fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary_pos: Option<&Position>) -> MemberView {
     let info = state.members.get(&id);
     let primary = state.primary.as_ref().is_some_and(|primary| primary.member == id);
+    let lag = report.position.as_ref().zip(primary_pos).filter(|_| !primary).and_then(|(own, primary)| own.missing_from(primary));
     MemberView {
         id,
         name: info.map(|info| info.name.clone()).unwrap_or_default(),
@@ -368,11 +370,8 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
         server_tls: None,
         client_rules: String::new(),
         life: report.life,
-        lag: match (&report.position, primary_pos) {
-            (Some(position), Some(primary_pos)) if !primary => position.missing_from(primary_pos),
-            _ => None,
-        },
-        lag_ms: report.lag_ms.filter(|_| !primary),
+        lag,
+        lag_ms: report.lag_ms.filter(|_| !primary).map(|ms| ms.max(unheard_ms(report, lag))),
         estimated_failover_ms: candidate_apply_ms(id, report, state).map(|ms| ms.saturating_add(BASE_FAILOVER_MS)),
         lease_ms: None,
         writable: is_writable(id, report.role, report, state),
@@ -408,6 +407,12 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
         knows_stall_tolerance: report.knows_stall_tolerance,
         commit_delay_us: None,
     }
+}
+
+/// A replica whose connection hangs has applied all that it has, but misses the writes since its primary's last message.
+fn unheard_ms(report: &Report, lag: Option<u64>) -> u64 {
+    let hanging = report.receiver.filter(|receiver| receiver.connected && report.problems().has(Reason::ReplicaDisconnected));
+    hanging.filter(|_| lag > Some(0)).map_or(0, |receiver| receiver.silent_ms)
 }
 
 fn unhealthy_reason(report: &Report) -> String {

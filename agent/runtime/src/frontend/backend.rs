@@ -124,10 +124,6 @@ impl AgentBackend {
         self.shared.leader_view(leader, RPC_TIMEOUT, with_history).await
     }
 
-    fn cached_status(&self) -> Arc<(MemberView, ClusterView)> {
-        Arc::clone(&self.shared.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner))
-    }
-
     /// Waits briefly for a Raft leader. There is none while the leadership moves away from a new primary.
     async fn await_leader(&self) -> Result<MemberId, ActError> {
         let mut leadership = self.shared.consensus().leadership();
@@ -154,18 +150,18 @@ pub(crate) async fn propose(shared: &Shared, command: Command) -> Result<Value, 
 #[async_trait]
 impl Backend for AgentBackend {
     fn member(&self) -> MemberView {
-        self.cached_status().0.clone()
+        self.shared.status().0.clone()
     }
 
     fn cluster(&self) -> ClusterView {
         self.shared.status_requested_ms.store(clock::wall_ms(), Ordering::Relaxed);
         let state = self.shared.state();
-        ClusterView { history: state.history.iter().cloned().collect(), ..self.cached_status().1.clone() }
+        ClusterView { history: state.history.iter().cloned().collect(), ..self.shared.status().1.clone() }
     }
 
     fn glance(&self) -> ClusterView {
         self.shared.scraped_ms.store(clock::wall_ms(), Ordering::Relaxed);
-        self.cached_status().1.clone()
+        self.shared.status().1.clone()
     }
 
     /// Queries the leader instead of a cache, so that a completed command is visible on every member.

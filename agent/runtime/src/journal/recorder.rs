@@ -1,9 +1,9 @@
 //! The journal's thread. It writes queued events, and observes the cluster once a second.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use regent_archive::Schedule;
@@ -138,7 +138,7 @@ impl Recorder {
             // Count as a metrics scrape, which makes the event loop fetch the leader's view.
             shared.scraped_ms.store(now_ms, Ordering::Relaxed);
         }
-        let snapshot = Arc::clone(&shared.cached_status.read().unwrap_or_else(PoisonError::into_inner));
+        let snapshot = shared.status();
         let state = shared.state();
         let schedule = self.schedule.as_ref().filter(|_| !state.is_standby());
         // The event loop takes this lock, so it is released before any file is read.

@@ -5,7 +5,7 @@
 //!                       └─ MariaDB: set up replication again, which inspects and resets the binlog (`ops::errant`)
 //! ```
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use regent_core::member::Input;
@@ -40,7 +40,7 @@ pub(crate) fn errant_handler(engine: &dyn DatabaseEngine) -> Option<&dyn ErrantT
 
 /// The primary, if it is another member. `None` if the cluster state is outdated, because this member may have been primary since.
 pub(crate) fn remote_primary(shared: &Shared) -> Option<Primary> {
-    let newest = shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).0.epoch;
+    let newest = shared.status().0.epoch;
     let primary = shared.consensus().state().borrow().state.primary.clone()?;
     let is_current = newest != Epoch::default() && primary.epoch >= newest;
     (is_current && primary.member != shared.me && !primary.member.is_source()).then_some(primary)

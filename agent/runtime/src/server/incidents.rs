@@ -2,14 +2,18 @@
 //! time would otherwise look healthy nearly all the time.
 
 use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use regent_core::message::{Report, ServerStatus};
 use regent_core::view::MemberView;
 use regent_core::{Clocks, Reason};
 use regent_node::clock;
+use regent_node::state::configuration::{read_json, write_json};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 use crate::shared::Shared;
 
@@ -19,8 +23,11 @@ const WINDOW: Duration = Duration::from_secs(600);
 /// After this long without a crash, the member counts as healthy again, with a warning.
 const QUIET: Duration = Duration::from_secs(60);
 const REMEMBERED_MAX: usize = 1000;
+/// It has each incident with its Unix time in ms. What ends the server may end the agent too.
+const FILE: &str = "incidents.json";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum Incident {
     Crash,
     FailedStart,
@@ -33,6 +40,7 @@ pub(crate) struct Incidents {
     /// Newest first.
     recent: Mutex<VecDeque<(Incident, Clocks)>>,
     is_applier_stopped: AtomicBool,
+    changed: Notify,
 }
 
 impl Incident {
@@ -81,7 +89,37 @@ impl Shared {
     }
 }
 
+/// Runs until the agent exits.
+pub(crate) async fn keep_saved(shared: Arc<Shared>) {
+    loop {
+        shared.incidents.changed.notified().await;
+        let (path, stored) = (shared.agent_dir.join(FILE), shared.incidents.stored(clock::now(), clock::wall_ms()));
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write_json(&path, &stored)).await {
+            tracing::debug!(%error, "Cannot save the incidents");
+        }
+    }
+}
+
 impl Incidents {
+    pub(crate) fn load(agent_dir: &Path) -> Self {
+        Self::from_stored(read_json(&agent_dir.join(FILE)).ok().flatten().unwrap_or_default(), clock::now(), clock::wall_ms())
+    }
+
+    /// The clocks begin at the host's start, so an incident from before it is dated to that moment.
+    fn from_stored(stored: Vec<(Incident, u64)>, now: Clocks, wall_ms: u64) -> Self {
+        let recent = stored.into_iter().filter_map(|(incident, at_ms)| {
+            let age = Duration::from_millis(wall_ms.checked_sub(at_ms)?);
+            (age < incident.window())
+                .then(|| (incident, Clocks { boot: now.boot.saturating_sub(age), raw: now.raw.saturating_sub(age) }))
+        });
+        Self { recent: Mutex::new(recent.collect()), ..Self::default() }
+    }
+
+    fn stored(&self, now: Clocks, wall_ms: u64) -> Vec<(Incident, u64)> {
+        let age_ms = |at| u64::try_from(now.at_least_since(at).as_millis()).unwrap_or(u64::MAX);
+        self.lock().iter().map(|(incident, at)| (*incident, wall_ms.saturating_sub(age_ms(*at)))).collect()
+    }
+
     /// Returns how many there have been lately.
     fn record(&self, incident: Incident, now: Clocks) -> usize {
         let mut recent = self.lock();
@@ -92,12 +130,14 @@ impl Incidents {
         recent.push_front((incident, now));
         recent.truncate(REMEMBERED_MAX);
         drop(recent);
+        self.changed.notify_one();
         self.count(incident, now)
     }
 
     /// Call it when an operator has asked for a reclone.
     pub(crate) fn forget(&self) {
         self.lock().clear();
+        self.changed.notify_one();
     }
 
     pub(crate) fn last_crash(&self) -> Option<Clocks> {
@@ -154,6 +194,8 @@ mod tests {
         assert_eq!(shown(&incidents, 31), (none.clone(), none.clone()));
         incidents.record(Incident::Crash, at(60));
         assert_eq!(shown(&incidents, 61), (message.clone(), none.clone()));
+        let incidents = Incidents::from_stored(incidents.stored(at(61), 1_000_000), at(71), 1_010_000);
+        assert_eq!(shown(&incidents, 71), (message.clone(), none.clone()));
         assert_eq!(shown(&incidents, 200), (none.clone(), message));
         assert_eq!(shown(&incidents, 700), (none.clone(), none));
     }

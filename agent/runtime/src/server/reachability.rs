@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::{MemberId, Reason, preflight};
 use regent_node::external::split_address;
@@ -48,11 +48,10 @@ pub(crate) async fn probe_from_peers(shared: &Shared, member: MemberId) -> Optio
         state.primary.as_ref().map(|primary| primary.member).filter(|primary| *primary != member && !primary.is_source());
     let complaint = async |observer| {
         let problem = probe_from(shared, observer, member).await?;
-        // A replica that does not reach the primary either is itself at fault.
-        match primary.filter(|primary| *primary != observer) {
-            Some(primary) if probe_from(shared, observer, primary).await.is_some() => None,
-            _ => Some(problem),
-        }
+        let Some(primary) = primary.filter(|primary| *primary != observer) else { return Some(problem) };
+        // A replica that does not reach the primary either is itself at fault, unless the primary is down.
+        let probes = join(probe_from(shared, observer, primary), probe_from(shared, member, primary)).await;
+        (!matches!(probes, (Some(_), None))).then_some(problem)
     };
     let results = join_all(preflight::required_followers(&state, member).into_iter().map(complaint)).await;
     // If only some replicas cannot reach the primary, the fault is theirs.

@@ -3,7 +3,6 @@
 //! * A replica does not acknowledge what it received before it reconnected, or joined the sync set.
 //! * A clone waits for the commits that wait for the replica that it creates.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use regent_core::Position;
@@ -25,7 +24,7 @@ impl Prober {
         let mut waited = Duration::ZERO;
         loop {
             tick::sleep(PERIOD).await;
-            let obstacle = self.shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).0.write_obstacle;
+            let obstacle = self.shared.status().0.write_obstacle;
             let is_stuck =
                 obstacle == Some(WriteBlocker::CommitsWait) && self.state.borrow().settings.durability == Durability::Strict;
             waited = if is_stuck { waited + PERIOD } else { Duration::ZERO };

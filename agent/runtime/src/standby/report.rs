@@ -1,7 +1,6 @@
 //! Reports the external primary's status to the coordinator, and repairs what keeps members from replicating.
 
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use regent_core::lineage::LineageRelation;
@@ -109,7 +108,7 @@ impl Standby {
         report.server = if status.trouble.is_empty() { ServerStatus::Running } else { ServerStatus::Unhealthy };
         // `to_do` does not prevent replication. It says what the operator must do before a cutover.
         report.trouble = if status.trouble.is_empty() { status.to_do } else { status.trouble };
-        if fenced_manually && !is_cloned(&self.shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).1) {
+        if fenced_manually && !is_cloned(&self.shared.status().1) {
             FENCED_TOO_EARLY.clone_into(&mut report.trouble);
         }
         report.position = Some(status.position);

@@ -1,7 +1,7 @@
 //! A replica's side: reads the primary's hot set within the I/O limit.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -154,6 +154,6 @@ impl Pass<'_> {
     }
 
     fn is_lagging(&self) -> bool {
-        self.shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).0.lag_ms.is_some_and(|lag| lag > LAG_MAX_MS)
+        self.shared.status().0.lag_ms.is_some_and(|lag| lag > LAG_MAX_MS)
     }
 }

@@ -186,7 +186,7 @@ impl AgentBackend {
             return self.switchover(to, false, cutover, dry_run, Options::default()).await;
         }
         self.await_leader().await?;
-        let (epoch, snapshot) = (self.checked_epoch(cutover)?, self.cached_status());
+        let (epoch, snapshot) = (self.checked_epoch(cutover)?, self.shared.status());
         if to.is_some() && to == snapshot.1.primary {
             return Err(ActError::Conflict("that member is the primary: it accepts writes again as soon as it can".to_owned()));
         }

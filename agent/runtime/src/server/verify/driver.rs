@@ -51,6 +51,7 @@ struct Driver {
     server_restarted: bool,
     fatal_reads: FatalReads,
     rebuilds_polled_at: Option<Instant>,
+    rebuilds_fail: bool,
     /// Rebuilt tables that still need a comparison.
     rebuilt: Vec<Table>,
     /// Rebuilt tables that were found to differ since the last full pass ended.
@@ -77,6 +78,7 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, state: wa
         server_restarted: true,
         fatal_reads: FatalReads::default(),
         rebuilds_polled_at: None,
+        rebuilds_fail: false,
         rebuilt: Vec::new(),
         rebuilt_differences: Vec::new(),
     };
@@ -121,12 +123,12 @@ impl Driver {
     }
 
     fn is_server_running(&self) -> bool {
-        self.shared.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner).0.server == ServerStatus::Running
+        self.shared.status().0.server == ServerStatus::Running
     }
 
     /// The primary and its epoch, if it is serving and this member is a running replica.
     fn primary(&self) -> Option<(MemberId, Epoch)> {
-        let snapshot = Arc::clone(&self.shared.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner));
+        let snapshot = self.shared.status();
         let is_replica = snapshot.0.role == Role::Replica && snapshot.0.server == ServerStatus::Running;
         let state = self.state.borrow();
         let primary = state
@@ -209,7 +211,11 @@ impl Driver {
         let is_due = self.rebuilds_polled_at.is_none_or(|at| at.elapsed() >= REBUILDS_INTERVAL);
         let Some((primary, epoch)) = self.primary().filter(|_| is_due) else { return };
         self.rebuilds_polled_at = Some(Instant::now());
-        let found = self.verifier.rebuilt_tables(QUERY_TIMEOUT).await.unwrap_or_default();
+        let found = self.verifier.rebuilt_tables(QUERY_TIMEOUT).await;
+        if let (false, Err(error)) = (std::mem::replace(&mut self.rebuilds_fail, found.is_err()), &found) {
+            tracing::warn!(%error, "Cannot list the tables that DDL has rebuilt; trying again");
+        }
+        let found = found.unwrap_or_default();
         self.rebuilt.retain(|table| !found.contains(table));
         self.rebuilt.extend(found);
         if self.rebuilt.is_empty() {
