@@ -103,11 +103,11 @@ rows:
     run: chaos/transient/run.sh $ENGINE test_strict.py -s
   - name: transient/health
     needs: [root]
-    seconds: 360
+    seconds: 450
     run: chaos/transient/run.sh $ENGINE test_health.py -s -k replica-
   - name: transient/health-cluster
     needs: [root]
-    seconds: 360
+    seconds: 450
     run: chaos/transient/run.sh $ENGINE test_health.py -s -k 'not replica-'
   - name: transient/repair
     needs: [root]

@@ -1,5 +1,6 @@
 """The faults that every health surface must agree about, and what a platform provides to inject them."""
 
+import functools
 import os
 import signal
 import subprocess
@@ -10,7 +11,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from commands import Failed, error_of, run, wait_for, wait_for_success
+from commands import Failed, error_of, run, wait_for, wait_for_answer, wait_for_success
 from workload import Command
 
 ENGINE = os.environ.get("ENGINE", "postgres")
@@ -285,6 +286,62 @@ def applier_held_by_lock(target: Target) -> Iterator[None]:
 
 
 @contextmanager
+def keyless_delete(target: Target) -> Iterator[None]:
+    """A replica scans the table for each deleted row."""
+    replicas = [Target(target.platform, target.primary, member) for member in target.platform.members if member != target.primary]
+    with ExitStack() as states:
+        for replica in replicas:
+            states.enter_context(replica.known_as("lagging"))
+        target.sql(f"CREATE TABLE keyless AS {numbers(5)}; DELETE FROM keyless ORDER BY n DESC; INSERT INTO held VALUES (2);")
+        yield
+        for replica in replicas:
+            wait_for_answer("2", functools.partial(replica.sql, "SELECT n FROM held WHERE n = 2;"))
+
+
+@contextmanager
+def corrupt_page(target: Target) -> Iterator[None]:
+    def pages() -> bytes:
+        with suppress(OSError, IndexError, StopIteration):
+            return file_of_table().read_bytes()
+        return b""
+
+    def file_of_table() -> Path:
+        return next(Path(f"/proc/{target.member.server()[0]}/cwd").glob("*/paged.ibd"))
+
+    damage = b"y" * 300
+    rows = "SELECT count(*) FROM paged;"
+    target.platform.sql(
+        target.primary, f"CREATE TABLE paged (PRIMARY KEY (n)) AS SELECT n, REPEAT('x', 250) w FROM ({numbers(8)}) a;"
+    )
+    wait_for("the table", lambda: target.sql(rows) == "8000")
+    target.remember()
+    with target.known_as("damaged"):
+        # It writes the table's pages, so that the server has no reason to write them again.
+        target.sql("FLUSH TABLES paged FOR EXPORT; UNLOCK TABLES;")
+        with file_of_table().open("r+b") as file:
+            for page in range(20, 24):
+                os.pwrite(file.fileno(), damage, page * 16384 + 2000)
+        # After a crash, the redo log would rebuild the pages.
+        os.kill(target.member.server()[0], signal.SIGTERM)
+        wait_for("a reclone", lambda: (now := pages()) and damage not in now)
+        wait_for("the repaired table", lambda: target.sql(rows) == "8000")
+    yield
+
+
+def numbers(thousands: int) -> str:
+    def digits(count: int) -> str:
+        return "(" + " UNION ".join(f"SELECT {digit} d" for digit in range(count)) + ")"
+
+    tables = f"{digits(thousands)} a, {digits(10)} b, {digits(10)} c, {digits(10)} e"
+    return f"SELECT a.d * 1000 + b.d * 100 + c.d * 10 + e.d AS n FROM {tables} ORDER BY 1"
+
+
+def switched_over(target: Target) -> Fault:
+    run(*target.platform.ctl("switchover", "--yes"))
+    return nullcontext()
+
+
+@contextmanager
 def disk_full(target: Target) -> Iterator[None]:
     filler = target.member.volume() / "filler"
     target.remember()
@@ -385,6 +442,8 @@ TABLE = [
     Row(REPLICAS, database_port_blocked, "streaming"),
     Row(REPLICAS, database_port_blocked, "serving", setting=strict),
     Row(REPLICAS, peer_port_blocked, "serving"),
+    Row(PRIMARY, keyless_delete, engines=FAMILY),
+    Row(PRIMARY, switched_over),
     Row(PRIMARY, connections_exhausted),
     Row(PRIMARY, server_killed),
     Row(PRIMARY, server_frozen, "serving", seconds=8),
@@ -394,6 +453,7 @@ TABLE = [
     Row(EVERYONE, repository_unreachable, "archiving", seconds=21),
     # These come last, because their alert goes on firing. A member that has crashed is passed over for a minute.
     Row(REPLICA, server_crashes_three_times, "promotable", seconds=53),
+    Row(REPLICA, corrupt_page, engines=FAMILY),
     Row(PRIMARY, unreplayable_statement, "redundant", engines=FAMILY),
     Row(REPLICA, disk_full, "promotable", not_on_kubernetes=SHARED_DISK),
     Row(PRIMARY, disk_full, "healthy", seconds=8, not_on_kubernetes=SHARED_DISK),

@@ -188,6 +188,10 @@ def table(tmp_path_factory):
     shop.wait_for_condition("Recoverable")
     platform = Kubernetes(shop, repository, tmp_path_factory.mktemp("health"))
     primary = next(member for member in platform.members if member.name == shop.status()["serving"])
+    # The volumes are directories on this machine's disk, of which Regent may rightly warn.
+    disk = shutil.disk_usage(platform.programs)
+    if disk.free < disk.total / 4:
+        platform.known.update(("short of space", member.name) for member in platform.members)
     with watched(platform, primary, platform.objects, platform.read_service_sessions) as table:
         for row in ROWS:
             if row.not_on_kubernetes:
