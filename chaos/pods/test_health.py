@@ -21,7 +21,6 @@ from statefulset import SERVER_PORT, Login
 
 # The kubelet wants three failed probes, 5 s apart. The test's control plane gives a silent node 16 s.
 READINESS_DELAY = 20
-NEED_A_READY_NODE = ("pod readiness", "endpoints of shop-replicas", "disruption budget")
 
 
 class Pod(Member):
@@ -127,17 +126,6 @@ class Kubernetes(Platform):
 
     def objects(self, _):
         found = PROD.get("databases,pods,poddisruptionbudgets,endpointslices")["items"]
-        # Kubernetes marks the pods of a silent node not ready, and only that node's kubelet undoes it, in its own time.
-        pods = {item["metadata"]["name"]: item["status"] for item in found if item["kind"] == "Pod"}
-        marked = {name for name, status in pods.items() if is_true(status, "ContainersReady") and not is_true(status, "Ready")}
-        for claim in self._claims_of(found):
-            follows_node = claim.surface in NEED_A_READY_NODE and (
-                claim.subject in marked or (claim.subject == CLUSTER and marked)
-            )
-            if claim.is_green or not follows_node:
-                yield claim
-
-    def _claims_of(self, found):
         named = {(item["kind"], item["metadata"]["name"]): item for item in found}
         yield from database_claims(named["Database", "shop"]["status"])
         budget = named["PodDisruptionBudget", "shop-regent"]["status"]
