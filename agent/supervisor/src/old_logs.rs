@@ -5,7 +5,7 @@
 
 use std::io::{self, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use regent_logformat::binlog::{FORMAT, HEADER, Header, MAGIC, number};
 use regent_sys::fs::{self, OpenOptions};
@@ -173,6 +173,10 @@ fn may_archive(data_dir: &Path) -> Result<bool, Error> {
             }
             if let Some((_, name)) = setting.split_once(QUOTING).filter(|_| lower.starts_with("include")) {
                 let included = path.with_file_name(name.trim_matches(QUOTING));
+                // The server's user writes these names, so root follows none that leaves the data directory.
+                if !included.starts_with(data_dir) || included.components().any(|part| part == Component::ParentDir) {
+                    return Ok(true);
+                }
                 let found = if included.is_dir() { config_files(&included) } else { Ok(vec![included]) };
                 let Ok(found) = found else { return Ok(true) };
                 files.extend(found);
@@ -285,6 +289,10 @@ mod tests {
         put("postgresql.auto.conf", b"include_dir 'conf.d' # more\ninclude_if_exists 'absent'");
         put("conf.d/backup.conf", b"include = 'pgbackrest'");
         assert_eq!(names(dir.path()), old(2));
+        for outside in ["include '/absent'", "include '../../absent'"] {
+            put("conf.d/pgbackrest", outside.as_bytes());
+            assert_eq!(names(dir.path()), old(1), "{outside}");
+        }
         put("conf.d/pgbackrest", b"archive_mode = 'on'");
         assert_eq!(names(dir.path()), old(1));
         put("backup_label", b"");
