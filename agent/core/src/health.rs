@@ -2,6 +2,8 @@
 //!
 //! A member's role is not enough: a replica keeps it while it receives or applies nothing.
 
+use std::time::Duration;
+
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
 
@@ -14,8 +16,10 @@ use crate::{Epoch, Reason, Reasons};
 const RECEIVER_PROBE: &str = "receiver";
 /// Readers lose their sessions on an unreadable replica, so an applier gets this long for a restart.
 const STOPPED_APPLIER_LAG_MS: u64 = 3000;
-/// Two heartbeats, and the time until the next report.
-const HEARD_WITHIN_MS: f64 = 2500.0;
+/// The entry of [`MemberView::probes`] that stands in for the write probe of a primary whose agent is silent.
+const REPLICATED_PROBE: &str = "replicated";
+/// A replica's status poll, and the time until its next report.
+const WRITE_SEEN_WITHIN: Duration = Duration::from_millis(2500);
 
 /// The answer to one question about a member. In JSON it is `{"ok": true}`, `{"ok": false, "reason": CODE}` or `{"ok": null}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,10 +180,16 @@ pub fn receiver_probe(receiver: Option<Receiver>) -> (String, ProbeView) {
     (RECEIVER_PROBE.to_owned(), ProbeView { ok, ms: receiver.map_or(0.0, |receiver| receiver.silent_ms as f64), error })
 }
 
-/// Whether `replica` has had a message from its primary in the last moments.
-pub(crate) fn hears_primary(replica: &MemberView) -> bool {
-    let silent_ms = replica.probes.get(RECEIVER_PROBE).filter(|probe| probe.ok).zip(replica.age_ms);
-    silent_ms.is_some_and(|(probe, age_ms)| probe.ms + (age_ms as f64) < HEARD_WITHIN_MS)
+/// The entry of [`MemberView::probes`] for a primary whose agent is silent, if its replicas still receive new writes. Heartbeats
+/// do not count, because a server sends them from a full disk too.
+#[must_use]
+pub fn replicated_probe(last_write_age: Option<Duration>) -> Option<(String, ProbeView)> {
+    let age = last_write_age.filter(|age| *age < WRITE_SEEN_WITHIN)?;
+    Some((REPLICATED_PROBE.to_owned(), ProbeView { ok: true, ms: age.as_secs_f64() * 1000.0, error: String::new() }))
+}
+
+pub(crate) fn has_replicated_writes(primary: &MemberView) -> bool {
+    primary.probes.get(REPLICATED_PROBE).is_some_and(|probe| probe.ok)
 }
 
 /// `cluster` as JSON, with `health` and the codes of `why_not` in each member.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::message::ServerStatus;
 use crate::state::{Phase, SyncMode};
 use crate::view::{ClusterView, MemberView};
-use crate::{MemberId, Reason};
+use crate::{MemberId, Reason, Reasons};
 
 /// Whether a write would succeed. If so, the string fields are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,8 +94,8 @@ fn check_cluster(view: &ClusterView) -> CheckResult {
     let Some(primary) = view.members.iter().find(|member| Some(member.id) == selected) else {
         return Err((Reason::NoPrimary, view.status.clone()));
     };
-    if !outlives_its_agent(primary, view) {
-        check_primary(primary)?;
+    if !outlives_its_agent(primary) {
+        check_primary(primary, primary.problems())?;
     }
     if primary.write_obstacle == Some(WriteBlocker::CommitsWait) || lacks_replicas(view) {
         return Err((Reason::CommitsWaiting, format!("commits on {} wait for replicas", primary.name)));
@@ -103,24 +103,21 @@ fn check_cluster(view: &ClusterView) -> CheckResult {
     Ok(())
 }
 
-/// Whether only the primary's agent is silent. Its server takes writes until the lease ends, and the replicas still hear from it.
-fn outlives_its_agent(primary: &MemberView, view: &ClusterView) -> bool {
-    primary.problems().has(Reason::MemberUnreachable)
-        && primary.lease_ms > Some(0)
-        && primary.write_obstacle.is_none()
-        && view.members.iter().any(|replica| replica.epoch == view.epoch && crate::health::hears_primary(replica))
+/// Whether only the primary's agent is silent. Its server takes writes until the lease ends, and only the replicas can show that.
+fn outlives_its_agent(primary: &MemberView) -> bool {
+    crate::health::has_replicated_writes(primary) && primary.lease_ms > Some(0) && primary.write_obstacle.is_none()
 }
 
-fn check_primary(primary: &MemberView) -> CheckResult {
+fn check_primary(primary: &MemberView, problems: Reasons) -> CheckResult {
     let fail = |reason, problem: &str| Err((reason, format!("the primary {} {problem}", primary.name)));
     let never_reported = primary.server == ServerStatus::Unknown && primary.age_ms.is_none();
-    if never_reported || primary.problems().has(Reason::MemberUnreachable) {
+    if never_reported || problems.has(Reason::MemberUnreachable) {
         return fail(Reason::MemberUnreachable, "does not report its status");
     }
     match primary.write_obstacle {
         Some(WriteBlocker::NoLease) => fail(Reason::LeaseExpired, "has no valid lease"),
         Some(WriteBlocker::Demoting) => fail(Reason::NoPrimary, "is stepping down"),
-        _ if let Some(reason) = failing_probe(primary) => {
+        _ if let Some(reason) = failing_probe(primary, problems) => {
             fail(reason, format!("fails a health probe: {}", primary.why_not).trim_end_matches([':', ' ']))
         }
         None | Some(WriteBlocker::CommitsWait) if primary.writable && primary.server == ServerStatus::Running => Ok(()),
@@ -128,8 +125,7 @@ fn check_primary(primary: &MemberView) -> CheckResult {
     }
 }
 
-fn failing_probe(primary: &MemberView) -> Option<Reason> {
-    let problems = primary.problems();
+fn failing_probe(primary: &MemberView, problems: Reasons) -> Option<Reason> {
     let write_fails = primary.write_obstacle == Some(WriteBlocker::WriteProbe)
         || crate::compat::reports_failed_write(&primary.why_not)
         || problems.has(Reason::ServerLocked);
@@ -150,17 +146,20 @@ fn lacks_replicas(view: &ClusterView) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
-    fn primary_without_its_agent_serves_while_it_has_a_lease_and_a_replica_hears_it() {
-        let serves = |lease_ms, silent_ms| {
+    fn primary_without_its_agent_serves_while_it_has_a_lease_and_replicas_receive_writes() {
+        let serves = |lease_ms, last_write_ms| {
             let why_not = Reason::MemberUnreachable.tag("no report");
-            let primary = MemberView { id: MemberId(1), why_not, lease_ms: Some(lease_ms), ..MemberView::default() };
-            let receiver = crate::message::Receiver { connected: true, silent_ms, receives: false };
+            let probes = crate::health::replicated_probe(Some(Duration::from_millis(last_write_ms))).into_iter().collect();
+            let primary = MemberView { id: MemberId(1), why_not, lease_ms: Some(lease_ms), probes, ..MemberView::default() };
+            let heartbeat = crate::message::Receiver { connected: true, silent_ms: 100, receives: false };
             let replica = MemberView {
                 age_ms: Some(0),
-                probes: [crate::health::receiver_probe(Some(receiver))].into(),
+                probes: [crate::health::receiver_probe(Some(heartbeat))].into(),
                 ..MemberView::default()
             };
             let (members, phase) = (vec![primary, replica], Some(Phase::Serving));

@@ -12,6 +12,7 @@ use super::Coordinator;
 use super::reports::FRESH_INTERVALS;
 use crate::ids::{Epoch, MemberId};
 use crate::message::{Report, Role};
+use crate::position::Position;
 use crate::state::PromotionReason;
 use crate::time::Clocks;
 
@@ -26,6 +27,8 @@ pub(super) struct SignsOfLife {
     agent_heard_at: Option<Clocks>,
     /// The last message that a replica received from the primary's server.
     server_heard_at: Option<Clocks>,
+    /// The furthest position that any member has reported, and when it last grew.
+    newest_position: Option<(u64, Option<Clocks>)>,
     /// How long the primary had been silent when this leader was elected.
     inherited_silence: Duration,
     /// The part of the silence in which the coordinator had reports from so few members that it may itself have been cut off.
@@ -49,12 +52,24 @@ impl Coordinator {
     }
 
     pub(super) fn record_signs_of_life(&mut self, now: Clocks, from: MemberId, lease_for: Option<Epoch>, report: &Report) {
+        if let Some(amount) = report.position.as_ref().filter(|_| report.epoch == self.state.epoch).map(Position::amount) {
+            let newest = self.signs_of_life.newest_position.get_or_insert((amount, None));
+            if amount > newest.0 {
+                *newest = (amount, Some(now));
+            }
+        }
         if lease_for.is_some_and(|epoch| self.state.is_primary_in(from, epoch)) {
             (self.signs_of_life.agent_heard_at, self.signs_of_life.isolated_for) = (Some(now), Duration::ZERO);
         } else if let Some(receiver) = report.receiver.filter(|receiver| receiver.connected && report.epoch == self.state.epoch) {
             let heard = now.minus(Duration::from_millis(receiver.silent_ms));
             self.signs_of_life.server_heard_at = Some(heard.max_with(self.signs_of_life.server_heard_at));
         }
+    }
+
+    /// The time since a member last reported a write that no other had reported. `None` if none has in this epoch.
+    #[must_use]
+    pub fn last_write_age(&self, now: Clocks) -> Option<Duration> {
+        Some(now.at_least_since(self.signs_of_life.newest_position?.1?))
     }
 
     /// Does not count the time in which so few members report that this coordinator may itself be cut off. Runs before each event,
