@@ -35,7 +35,7 @@ pub(crate) fn member_json(member: &MemberView, cluster: &ClusterView, facts: &Se
     if cluster.paused {
         set("pause", json!(true));
     }
-    if is_streaming(member, cluster) {
+    if member.is_current_replica(cluster.epoch) {
         set("replication_state", json!("streaming"));
         if in_sync(member, cluster) {
             set("sync_standby", json!(true));
@@ -43,7 +43,7 @@ pub(crate) fn member_json(member: &MemberView, cluster: &ClusterView, facts: &Se
         }
     }
     if primary {
-        let replicas = cluster.members.iter().filter(|other| other.id != member.id && is_streaming(other, cluster));
+        let replicas = cluster.members.iter().filter(|other| other.id != member.id && other.is_current_replica(cluster.epoch));
         set("replication", replicas.map(|replica| replication(replica, cluster)).collect());
     }
     body
@@ -61,7 +61,8 @@ fn cluster_json(view: &ClusterView) -> Value {
     }
     for (member, fields) in view.members.iter().zip(body["members"].as_array_mut().into_iter().flatten()) {
         let (host, port) = host_port(&member.database_address);
-        fields["state"] = json!(if is_streaming(member, view) { "streaming" } else { state(member.server) });
+        // Patroni's clients, and the controllers of older releases, take `streaming` to mean that a replica has all data.
+        fields["state"] = json!(if member.is_current_replica(view.epoch) { "streaming" } else { state(member.server) });
         fields["api_url"] = json!(format!("http://{}/patroni", member.api_address));
         fields["host"] = json!(host);
         fields["port"] = json!(port);
@@ -94,11 +95,6 @@ pub(crate) fn find_member(view: &ClusterView, text: &str) -> Option<MemberId> {
         view.members.iter().find(|member| member.id == id)
     };
     by_name.or_else(by_id).map(|member| member.id)
-}
-
-/// Patroni's clients, and the controllers of older releases, take `streaming` to mean that a replica has all data.
-fn is_streaming(member: &MemberView, cluster: &ClusterView) -> bool {
-    member.is_current_replica(cluster.epoch)
 }
 
 fn in_sync(member: &MemberView, cluster: &ClusterView) -> bool {

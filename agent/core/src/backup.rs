@@ -270,10 +270,7 @@ impl std::str::FromStr for UpgradeStep {
 #[must_use]
 pub fn backup_member(view: &ClusterView) -> Option<MemberId> {
     let healthy = |member: &&MemberView| {
-        member.role == Role::Replica
-            && Health::of(member, view).has_all_data.is_yes()
-            && member.why_not.is_empty()
-            && member.standing.is_empty()
+        member.is_current_replica(view.epoch) && member.why_not.is_empty() && member.standing.is_empty()
     };
     view.members.iter().filter(healthy).map(|member| member.id).max().or(view.primary)
 }

@@ -59,7 +59,7 @@ pub struct Coordinator {
     pub(crate) state: Arc<ClusterState>,
     /// Tracks the leases that this leader has granted.
     pub(crate) grantor: Grantor,
-    pub(crate) reports: BTreeMap<MemberId, LastReport>,
+    pub(crate) reports: BTreeMap<MemberId, reports::ReceivedReport>,
     /// The primary's last reported position. It is kept because a stopped server reports none.
     pub(crate) last_position: Option<(Clocks, Position)>,
     pub(crate) pending_reads: BTreeMap<u64, PendingRead>,

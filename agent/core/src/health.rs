@@ -71,13 +71,11 @@ impl Replication {
     }
 }
 
-impl Report {
-    /// Whether it is a replica with [`Health::has_all_data`] in `epoch`. The coordinator has reports instead of views.
-    pub(crate) fn is_current_replica(&self, epoch: Epoch) -> bool {
-        let is_connected = self.receiver.is_some_and(|receiver| receiver.connected);
-        (self.server, self.role, self.wants_reclone) == (ServerStatus::Running, Role::Replica, false)
-            && Replication::of(self.problems(), is_connected, self.epoch >= epoch).has_all_data.is_yes()
-    }
+/// Whether `report` is of a replica with [`Health::has_all_data`] in `epoch`. The coordinator has reports instead of views.
+pub(crate) fn is_current_replica(report: &Report, problems: Reasons, epoch: Epoch) -> bool {
+    let is_connected = report.receiver.is_some_and(|receiver| receiver.connected);
+    (report.server, report.role, report.wants_reclone) == (ServerStatus::Running, Role::Replica, false)
+        && Replication::of(problems, is_connected, report.epoch >= epoch).has_all_data.is_yes()
 }
 
 impl MemberView {

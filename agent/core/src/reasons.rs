@@ -66,13 +66,9 @@ impl Report {
         Reasons::parse(&self.trouble)
     }
 
-    pub(crate) fn warning_of(&self, reason: Reason) -> Option<&String> {
-        self.warnings.iter().find(|warning| Reasons::parse(warning).has(reason))
-    }
-
-    /// The reasons of `trouble` and of the warnings.
-    pub(crate) fn problems_and_warnings(&self) -> Reasons {
-        self.warnings.iter().chain([&self.trouble]).flat_map(|message| Reasons::parse(message).iter()).collect()
+    /// The reasons of `trouble`, and those of each warning.
+    pub(crate) fn problems_and_warnings(&self) -> (Reasons, Vec<Reasons>) {
+        (self.problems(), self.warnings.iter().map(|warning| Reasons::parse(warning)).collect())
     }
 }
 

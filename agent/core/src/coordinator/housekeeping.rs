@@ -195,11 +195,11 @@ impl Coordinator {
             let info = self.state.members.get(&id)?;
             let any_replica = matches!(self.state.sync.mode, SyncMode::Async | SyncMode::Outside);
             let counts = any_replica || self.state.sync.members.contains(&id);
-            let report = self.fresh_report(now, id)?;
-            let is_healthy = report.is_current_replica(primary.epoch) && !report.problems().has(Reason::ServerCrashing);
-            let stays = !self.state.retiring.contains(&id) && !report.leaving;
+            let last = self.fresh(now, id)?;
+            let is_healthy = last.is_current_replica(primary.epoch) && !last.has_problem(Reason::ServerCrashing);
+            let stays = !self.state.retiring.contains(&id) && !last.report.leaving;
             let is_ready = !info.witness && stays && !info.tags.nofailover && counts && is_healthy;
-            (is_ready && report.epoch == primary.epoch && self.address_problem(id).is_none()).then_some(id)
+            (is_ready && last.report.epoch == primary.epoch && self.address_problem(id).is_none()).then_some(id)
         };
         let lags = |id: MemberId| self.reports.get(&id).is_some_and(|last| last.late);
         let has_bad_rows = |id: MemberId| self.mismatched_table(id).is_some();

@@ -50,7 +50,7 @@ impl Coordinator {
     fn primary_report_if_served(&self) -> Option<&LastReport> {
         let primary = self.state.primary.as_ref()?;
         let entry = self.reports.get(&primary.member)?;
-        (entry.report.last_writable?.observed_in == Some(primary.epoch)).then_some(entry)
+        (entry.report.last_writable?.observed_in == Some(primary.epoch)).then_some(&**entry)
     }
 }
 

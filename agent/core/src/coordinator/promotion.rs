@@ -85,7 +85,8 @@ impl Coordinator {
             Some(Ineligible::For(reason)) if forced => format!("{loss_note}; {member}: {reason}"),
             _ => loss_note,
         };
-        let skips = report.warning_of(Reason::TransactionSkipped).map(|skips| format!("; {skips}")).unwrap_or_default();
+        let skips = self.reports.get(&member).and_then(|last| last.warning_of(Reason::TransactionSkipped));
+        let skips = skips.map(|skips| format!("; {skips}")).unwrap_or_default();
         let promotion = PromotionDecision {
             member,
             epoch: replacement.epoch,

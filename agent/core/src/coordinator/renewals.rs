@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::reports::ReceivedReport;
 use super::{Coordinator, LastReport, Output, PendingRead};
 use crate::compat::BEING_REPLACED;
 use crate::ids::{Epoch, MemberId};
@@ -37,7 +38,7 @@ impl Coordinator {
         self.record_signs_of_life(now, from, lease_for, &report);
         let lags = |report: &Report| report.lag_ms.is_some_and(|lag| Duration::from_millis(lag) > MAX_SWITCHOVER_LAG);
         let late = lags(&report) && self.reports.get(&from).is_some_and(|before| lags(&before.report));
-        self.reports.insert(from, LastReport { at: now, nonce, report, late });
+        self.reports.insert(from, ReceivedReport::new(LastReport { at: now, nonce, report, late }));
         let (Some(epoch), Some(nonce)) = (lease_for, nonce) else {
             self.reply(token, self.reply_without_lease(now, request));
             return;
@@ -158,7 +159,7 @@ impl Coordinator {
     }
 
     fn peer_summaries(&self, now: Clocks, except: MemberId) -> Vec<PeerSummary> {
-        let summary = |(member, last): (&MemberId, &LastReport)| PeerSummary {
+        let summary = |(member, last): (&MemberId, &ReceivedReport)| PeerSummary {
             member: *member,
             age_ms: u64::try_from(now.at_most_since(last.at).as_millis()).unwrap_or(u64::MAX),
             sync_version: last.report.sync_version,

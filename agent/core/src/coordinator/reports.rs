@@ -1,13 +1,14 @@
 //! The members' latest reports, and the facts derived from them.
 
+use std::ops::Deref;
 use std::time::Duration;
 
 use super::Coordinator;
-use crate::Reason;
-use crate::ids::{MemberId, Nonce};
+use crate::ids::{Epoch, MemberId, Nonce};
 use crate::message::{Report, Role};
 use crate::position::Position;
 use crate::time::Clocks;
+use crate::{Reason, Reasons};
 
 /// A report counts as fresh for this many renew intervals, unless members are slow.
 pub(super) const FRESH_INTERVALS: u32 = 3;
@@ -23,6 +24,41 @@ pub struct LastReport {
     pub late: bool,
 }
 
+/// A member's last report with its reasons, which are read from the text once, when it arrives.
+#[derive(Clone, Debug)]
+pub(crate) struct ReceivedReport {
+    last: LastReport,
+    problems: Reasons,
+    warnings: Vec<Reasons>,
+}
+
+impl ReceivedReport {
+    pub(super) fn new(last: LastReport) -> Self {
+        let (problems, warnings) = last.report.problems_and_warnings();
+        Self { last, problems, warnings }
+    }
+
+    pub(super) fn has_problem(&self, reason: Reason) -> bool {
+        self.problems.has(reason)
+    }
+
+    pub(super) fn warning_of(&self, reason: Reason) -> Option<&String> {
+        self.report.warnings.get(self.warnings.iter().position(|reasons| reasons.has(reason))?)
+    }
+
+    pub(super) fn is_current_replica(&self, epoch: Epoch) -> bool {
+        crate::health::is_current_replica(&self.report, self.problems, epoch)
+    }
+}
+
+impl Deref for ReceivedReport {
+    type Target = LastReport;
+
+    fn deref(&self) -> &LastReport {
+        &self.last
+    }
+}
+
 impl Coordinator {
     pub(crate) fn is_fresh(&self, now: Clocks, last: &LastReport) -> bool {
         let settings = &self.state.settings;
@@ -31,7 +67,11 @@ impl Coordinator {
     }
 
     pub(crate) fn fresh_report(&self, now: Clocks, member: MemberId) -> Option<&Report> {
-        self.reports.get(&member).filter(|last| self.is_fresh(now, last)).map(|last| &last.report)
+        self.fresh(now, member).map(|last| &last.report)
+    }
+
+    pub(super) fn fresh(&self, now: Clocks, member: MemberId) -> Option<&ReceivedReport> {
+        self.reports.get(&member).filter(|last| self.is_fresh(now, last))
     }
 
     /// A table with known incorrect rows, according to the member's last report.
@@ -41,13 +81,14 @@ impl Coordinator {
 
     /// Whether the member's server has crashed repeatedly. That becomes a warning once it has stayed up for a while.
     pub(super) fn keeps_crashing(&self, member: MemberId) -> bool {
-        self.reports.get(&member).is_some_and(|last| last.report.problems_and_warnings().has(Reason::ServerCrashing))
+        let reason = Reason::ServerCrashing;
+        self.reports.get(&member).is_some_and(|last| last.has_problem(reason) || last.warning_of(reason).is_some())
     }
 
     /// The member's last reported problem, but only if it says that the member's server address is unreachable.
     pub(super) fn address_problem(&self, member: MemberId) -> Option<&str> {
-        let report = &self.reports.get(&member)?.report;
-        report.problems().has(Reason::AddressUnreachable).then_some(&report.trouble)
+        let last = self.reports.get(&member)?;
+        last.has_problem(Reason::AddressUnreachable).then_some(&last.report.trouble)
     }
 
     /// The primary's last reported position, even if it has failed since.

@@ -113,9 +113,9 @@ impl Coordinator {
         if !primary.is_source() {
             return Some(primary);
         }
-        let streams = |report: &Report| report.is_current_replica(report.epoch);
+        let streams = |id| self.fresh(now, id).is_some_and(|last| last.is_current_replica(last.report.epoch));
         let reports = || self.state.active_databases().filter_map(|(id, _)| Some((id, self.fresh_report(now, id)?)));
-        if let Some((donor, _)) = reports().find(|(other, report)| *other != id && streams(report)) {
+        if let Some((donor, _)) = reports().find(|(other, _)| *other != id && streams(*other)) {
             return Some(donor);
         }
         // Only one member at a time clones the source, which is serving clients.

@@ -13,7 +13,7 @@ use regent_core::serving::WriteBlocker;
 use regent_core::settings::DEFAULT_BACKLOG_MS;
 use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView, SyncView};
-use regent_core::{Clocks, ClusterState, EngineKind, MemberId, Position, Reason, health, pace, serving, versions};
+use regent_core::{Clocks, ClusterState, EngineKind, MemberId, Position, Reason, Reasons, health, pace, serving, versions};
 use regent_node::clock;
 
 use super::{Event, Runtime};
@@ -358,6 +358,7 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
     let info = state.members.get(&id);
     let primary = state.primary.as_ref().is_some_and(|primary| primary.member == id);
     let lag = report.position.as_ref().zip(primary_pos).filter(|_| !primary).and_then(|(own, primary)| own.missing_from(primary));
+    let problems = report.problems();
     MemberView {
         id,
         name: info.map(|info| info.name.clone()).unwrap_or_default(),
@@ -372,7 +373,7 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
         client_rules: String::new(),
         life: report.life,
         lag,
-        lag_ms: report.lag_ms.filter(|_| !primary).map(|ms| ms.max(unheard_ms(report, lag))),
+        lag_ms: report.lag_ms.filter(|_| !primary).map(|ms| ms.max(unheard_ms(report, problems, lag))),
         estimated_failover_ms: candidate_apply_ms(id, report, state).map(|ms| ms.saturating_add(BASE_FAILOVER_MS)),
         lease_ms: None,
         writable: is_writable(id, report.role, report, state),
@@ -384,7 +385,7 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
         in_sync_set: state.sync.members.contains(&id),
         leader: false,
         age_ms: None,
-        why_not: unhealthy_reason(report),
+        why_not: unhealthy_reason(report, problems),
         warnings: warnings(id, report, state),
         version: report.version.clone(),
         builds: report.builds.clone(),
@@ -411,18 +412,18 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
 }
 
 /// A replica whose connection hangs has applied all that it has, but misses the writes since its primary's last message.
-fn unheard_ms(report: &Report, lag: Option<u64>) -> u64 {
-    let hanging = report.receiver.filter(|receiver| receiver.connected && report.problems().has(Reason::ReplicaDisconnected));
+fn unheard_ms(report: &Report, problems: Reasons, lag: Option<u64>) -> u64 {
+    let hanging = report.receiver.filter(|receiver| receiver.connected && problems.has(Reason::ReplicaDisconnected));
     hanging.filter(|_| lag > Some(0)).map_or(0, |receiver| receiver.silent_ms)
 }
 
-fn unhealthy_reason(report: &Report) -> String {
+fn unhealthy_reason(report: &Report, problems: Reasons) -> String {
     let mismatch = report.verify.as_ref().map(|verify| verify.warning()).unwrap_or_default();
     match report.trouble.as_str() {
         "" if mismatch.is_empty() && report.draining => "draining: clients of the former primary are disconnected".to_owned(),
         "" => mismatch,
         // The report already mentions the mismatch if the member is to be recloned.
-        problem if mismatch.is_empty() || report.problems().has(Reason::DataMismatch) => problem.to_owned(),
+        problem if mismatch.is_empty() || problems.has(Reason::DataMismatch) => problem.to_owned(),
         problem => format!("{problem}; {mismatch}"),
     }
 }
