@@ -4,9 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 pub use crate::compat::names::backup::*;
-use crate::health::Health;
 use crate::ids::MemberId;
-use crate::message::Role;
 use crate::position::Position;
 use crate::view::{ClusterView, MemberView};
 
@@ -269,16 +267,15 @@ impl std::str::FromStr for UpgradeStep {
 /// The member that takes base backups: always the same replica while it is healthy, or the primary if none is.
 #[must_use]
 pub fn backup_member(view: &ClusterView) -> Option<MemberId> {
-    let healthy = |member: &&MemberView| {
-        member.is_current_replica(view.epoch) && member.why_not.is_empty() && member.standing.is_empty()
-    };
+    let healthy =
+        |member: &&MemberView| member.is_current_replica(view.epoch) && member.why_not.is_empty() && member.standing.is_empty();
     view.members.iter().filter(healthy).map(|member| member.id).max().or(view.primary)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::ServerStatus;
+    use crate::message::{Role, ServerStatus};
 
     #[test]
     fn backup_runs_on_healthy_replica_and_falls_back_to_primary() {

@@ -100,6 +100,12 @@ impl Member {
         }
     }
 
+    /// Tells a new member in which epoch its data were last cloned. Without that, a member that has followed a primary with a
+    /// skipped transaction would forget its reclone when its agent restarts.
+    pub fn set_cloned_in(&mut self, epoch: Epoch) {
+        self.skips_checked = self.skips_checked.min(epoch.max(self.record.promoted.unwrap_or_default()));
+    }
+
     /// Requests a reclone if a member was promoted without a transaction that these data may have. Both count it as executed, so
     /// their positions do not show the difference.
     pub(super) fn watch_skipped_transactions(&mut self) {

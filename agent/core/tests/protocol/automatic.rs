@@ -33,6 +33,18 @@ fn switchover_needs_enough_synchronous_replicas_and_a_reachable_target() {
 }
 
 #[test]
+fn only_a_position_beyond_all_others_counts_as_a_write() {
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
+    let ages = [(A, 9), (B, 7), (B, 9), (C, 10), (B, 10)].into_iter().zip(0..).map(|((member, count), second)| {
+        let (mut renew, now) = (renew(member, false), clock_at(second * 1000));
+        renew.report.position = Some(position(count));
+        coordinator.step(now, Input::Renew { token: second, renew });
+        coordinator.last_write_age(now).map(|age| age.as_secs())
+    });
+    assert_eq!(ages.collect::<Vec<_>>(), [None, None, None, Some(0), Some(1)]);
+}
+
+#[test]
 fn restore_backs_off_and_is_cancelled_if_the_primary_keeps_refusing_demotion() {
     let mut state = serving_cluster();
     state.apply(Command::Restore { member: A, epoch: Epoch(1), back: false, why: String::new() });

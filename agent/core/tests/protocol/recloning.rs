@@ -53,6 +53,21 @@ fn member_is_recloned_only_if_its_data_predate_a_promotion_with_a_skipped_transa
 }
 
 #[test]
+fn restarted_member_that_has_followed_a_primary_with_a_skipped_transaction_is_still_recloned() {
+    let wants_reclone = |cloned_in| {
+        let mut state = serving_cluster();
+        let mut b =
+            Harness::stateless(1, EngineKind::Mysql, Record { has_data: true, received: Some(Epoch(2)), ..Record::default() });
+        b.member.set_cloned_in(Epoch(cloned_in));
+        let why = Reason::TransactionSkipped.tag("any words");
+        state.apply(Command::Appoint(PromotionDecision { why, forced: true, ..promotion(&state, C, 5, &[B, C]) }));
+        b.step(Input::State(Arc::new(state)));
+        b.member.report(super::support::clock_at(b.now)).wants_reclone
+    };
+    assert_eq!([wants_reclone(1), wants_reclone(2)], [true, false]);
+}
+
+#[test]
 fn member_with_data_unknown_to_the_cluster_is_recloned_only_on_operator_request() {
     let mut b = diverged_replica(Record::default(), &serving_cluster());
     assert!(!reclones(&mut b), "no operator has requested a reclone");

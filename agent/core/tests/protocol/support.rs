@@ -159,6 +159,13 @@ impl Harness {
 
     /// Like [`Harness::unconnected`], on a machine with boot id `boot`.
     pub(crate) fn booted(boot: u64, engine: EngineKind, record: Record, state: &ClusterState) -> Self {
+        let mut harness = Self::stateless(boot, engine, record);
+        harness.step(Input::State(Arc::new(state.clone())));
+        harness
+    }
+
+    /// B before it has any cluster state.
+    pub(crate) fn stateless(boot: u64, engine: EngineKind, record: Record) -> Self {
         let config = MemberConfig {
             id: B,
             witness: false,
@@ -168,9 +175,7 @@ impl Harness {
             boot,
             drain: DRAIN_TIMEOUT,
         };
-        let mut harness = Self { member: Member::new(config, record.clone()), persisted: record, now: 0 };
-        harness.step(Input::State(Arc::new(state.clone())));
-        harness
+        Self { member: Member::new(config, record.clone()), persisted: record, now: 0 }
     }
 
     /// Handles one input. Nothing is persisted until [`Harness::persist`].

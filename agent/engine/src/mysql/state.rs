@@ -296,7 +296,12 @@ impl Channel {
             acknowledges,
             silent_ms: self.idle_ms,
             receives: self.in_transfer,
-            lag_ms: if self.is_drained(executed) { 0 } else { self.applied_age_ms },
+            lag_ms: match self.applied_age_ms {
+                _ if self.is_drained(executed) => 0,
+                // A delayed replica applies nothing until its first transaction is this old.
+                NEVER_MS if self.delay_s > 0 => self.delay_s.saturating_mul(1000),
+                age_ms => age_ms,
+            },
             unapplied: (self.delay_s == 0).then(|| self.received.count_missing_in(executed)),
             unapplied_bytes: None,
             error,

@@ -68,7 +68,7 @@ pub(crate) async fn recheck_agents(shared: &Shared, is_upgrade: bool, grace_over
     check_agents(&members.collect::<Vec<_>>(), is_upgrade)
 }
 
-async fn leader_view(shared: &Shared) -> Option<ClusterView> {
+pub(crate) async fn leader_view(shared: &Shared) -> Option<ClusterView> {
     let leader = shared.consensus().leadership().borrow().leader?;
     let view = if leader == shared.me {
         let (sender, receiver) = oneshot::channel();

@@ -94,7 +94,7 @@ impl Executor {
             self.replace_cluster_marker().await?;
         }
         self.save_lineage(lineage).await?;
-        crate::server::unapplied::forget_skip(&self.shared).await;
+        crate::server::unapplied::record_clone(&self.shared, before.1.epoch).await;
         self.shared.record_reclone();
         // The first clone of a new member has no cause.
         if before.0.problems().has(regent_core::Reason::RecloneNeeded) {
