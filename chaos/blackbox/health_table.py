@@ -315,16 +315,20 @@ def corrupt_page(target: Target) -> Iterator[None]:
     )
     wait_for("the table", lambda: target.sql(rows) == "8000")
     target.remember()
-    with target.known_as("damaged"):
-        # It writes the table's pages, so that the server has no reason to write them again.
-        target.sql("FLUSH TABLES paged FOR EXPORT; UNLOCK TABLES;")
-        with file_of_table().open("r+b") as file:
-            for page in range(20, 24):
-                os.pwrite(file.fileno(), damage, page * 16384 + 2000)
-        # After a crash, the redo log would rebuild the pages.
-        os.kill(target.member.server()[0], signal.SIGTERM)
+    # It writes the table's pages, so that the server has no reason to write them again.
+    target.sql("FLUSH TABLES paged FOR EXPORT; UNLOCK TABLES;")
+    with file_of_table().open("r+b") as file:
+        for page in range(20, 24):
+            os.pwrite(file.fileno(), damage, page * 16384 + 2000)
+    # After a crash, the redo log would rebuild the pages.
+    [stopping, *_] = target.member.server()
+    os.kill(stopping, signal.SIGTERM)
+    # Nobody can know of the damage until it has been read.
+    [reading, *_] = wait_for("a restart", lambda: [pid for pid in target.member.server() if pid != stopping], pause=0.1)
+    wait_for("a crash", lambda: reading not in target.member.server(), pause=0.1)
+    with target.known_as("unfit"):
         wait_for("a reclone", lambda: (now := pages()) and damage not in now)
-        wait_for("the repaired table", lambda: target.sql(rows) == "8000")
+    wait_for("the repaired table", lambda: target.sql(rows) == "8000")
     yield
 
 

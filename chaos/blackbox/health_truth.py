@@ -166,8 +166,6 @@ def _member_facts(seen: set[str], serving: bool, reachable: bool) -> Facts:
     # An applier that waits for a lock only lags. The manual leaves that to the lag limits.
     is_stuck = misses_rows and "lagging" not in seen
     is_broken = is_down or is_stuck or not (is_primary or "receives" in seen)
-    # A damaged replica follows between its crashes, and nobody can know of the damage before it is read.
-    follows &= "damaged" not in seen
     is_fit = "unfit" not in seen
     return {
         "agent": "agent" in seen,
@@ -178,7 +176,7 @@ def _member_facts(seen: set[str], serving: bool, reachable: bool) -> Facts:
         "primary": _decide(commits, not is_primary),
         # The primary's Service needs no other endpoint until there is a successor.
         "routed_primary": _decide(commits, serving and not is_primary),
-        "streaming": _decide(is_fit and "damaged" not in seen, "receives" not in seen),
+        "streaming": _decide(is_fit, "receives" not in seen),
         "applying": _decide(is_fit and follows, is_down or is_primary or (is_stuck and "receives" in seen)),
         "has_all_data": _decide(is_fit and (commits or follows), is_broken),
         "current_replica": _decide(is_fit and follows, is_broken or is_primary),

@@ -144,16 +144,19 @@ impl Incidents {
         self.lock().iter().find(|(incident, _)| *incident == Incident::Crash).map(|(_, at)| *at)
     }
 
-    pub(crate) fn add_to(&self, report: &mut Report, now: Clocks) {
+    /// A single crash is a problem if it came in the check of the table `crashed_in`, because the next read may repeat it.
+    pub(crate) fn add_to(&self, report: &mut Report, now: Clocks, crashed_in: Option<&str>) {
         let has_just_crashed = self.last_crash().is_some_and(|at| now.at_least_since(at) < QUIET);
         for incident in Incident::ALL {
             let (count, (reason, what)) = (self.count(incident, now), incident.describe());
-            if count < REPEATED {
-                continue;
-            }
-            let message = reason.tag(format!("{what} {count} times in {} minutes", incident.window().as_secs() / 60));
+            let is_problem = incident == Incident::Crash && has_just_crashed;
+            let message = reason.tag(match crashed_in {
+                Some(table) if is_problem && count > 0 => format!("{what} in a read of {}", Reason::escape(table)),
+                _ if count >= REPEATED => format!("{what} {count} times in {} minutes", incident.window().as_secs() / 60),
+                _ => continue,
+            });
             match report.trouble.as_str() {
-                _ if incident != Incident::Crash || !has_just_crashed => report.warnings.push(message),
+                _ if !is_problem => report.warnings.push(message),
                 "" => report.trouble = message,
                 other => report.trouble = format!("{message}; {other}"),
             }
@@ -181,7 +184,7 @@ mod tests {
 
     fn shown(incidents: &Incidents, seconds: u64) -> (String, String) {
         let mut report = Report::default();
-        incidents.add_to(&mut report, at(seconds));
+        incidents.add_to(&mut report, at(seconds), None);
         (report.trouble, report.warnings.concat())
     }
 

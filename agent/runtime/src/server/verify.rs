@@ -13,9 +13,11 @@ mod file;
 mod responder;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 pub(crate) use driver::start;
+use fatal_reads::FatalReads;
+use regent_core::Clocks;
 use regent_core::message::Role;
 use regent_core::verify::{Budget, VerifyView};
 use regent_engine::Contents;
@@ -36,6 +38,7 @@ pub(crate) struct VerifyState {
     /// The data were recloned or rewound, so earlier results are invalid.
     invalidated: AtomicBool,
     wake: Notify,
+    fatal_reads: Mutex<FatalReads>,
 }
 
 impl VerifyState {
@@ -49,6 +52,7 @@ impl VerifyState {
             pass_requested: AtomicBool::new(false),
             invalidated: AtomicBool::new(false),
             wake: Notify::new(),
+            fatal_reads: Mutex::default(),
         }
     }
 
@@ -58,8 +62,14 @@ impl VerifyState {
         Some(Box::new(self.view.read().unwrap_or_else(PoisonError::into_inner).clone()))
     }
 
+    /// The table in whose check the server has crashed, until it has been read whole.
+    pub(crate) fn crashed_in(&self, last_crash: Option<Clocks>) -> Option<String> {
+        self.fatal_reads().crashed_in(last_crash).map(|(table, _)| table.to_string())
+    }
+
     /// Discards earlier results after the data were replaced.
     pub(crate) fn invalidate(&self) {
+        *self.fatal_reads() = FatalReads::default();
         self.invalidated.store(true, Ordering::Relaxed);
         self.wake.notify_one();
     }
@@ -74,6 +84,10 @@ impl VerifyState {
         if let Some(verifier) = self.verifier.get() {
             verifier.disconnect();
         }
+    }
+
+    fn fatal_reads(&self) -> MutexGuard<'_, FatalReads> {
+        self.fatal_reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn publish(&self, view: VerifyView) {

@@ -19,7 +19,6 @@ use regent_node::clock;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::fatal_reads::FatalReads;
 use super::file::{ProgressFile, SavedProgress};
 use super::responder::{QUERY_TIMEOUT, TABLES_MAX, await_applied, digest_mismatch, read_chunk};
 use crate::event_loop::Event;
@@ -49,7 +48,6 @@ struct Driver {
     saved_at: Instant,
     /// The server has restarted since the last pass began, so the data that it reads from disk need a check.
     server_restarted: bool,
-    fatal_reads: FatalReads,
     rebuilds_polled_at: Option<Instant>,
     rebuilds_fail: bool,
     /// Rebuilt tables that still need a comparison.
@@ -76,7 +74,6 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, state: wa
         progress,
         saved_at,
         server_restarted: true,
-        fatal_reads: FatalReads::default(),
         rebuilds_polled_at: None,
         rebuilds_fail: false,
         rebuilt: Vec::new(),
@@ -117,7 +114,6 @@ impl Driver {
     async fn reset_if_invalid(&mut self) {
         if self.shared.verify.invalidated.swap(false, Ordering::Relaxed) {
             self.progress = SavedProgress { recloned: self.progress.recloning, ..SavedProgress::default() };
-            self.fatal_reads = FatalReads::default();
             self.file.write(&self.progress).await;
         }
     }
@@ -251,7 +247,7 @@ impl Driver {
         self.file.write(&self.progress).await;
     }
 
-    async fn execute(&mut self, primary: MemberId, step: PassStep) -> StepResult {
+    async fn execute(&self, primary: MemberId, step: PassStep) -> StepResult {
         match step {
             // Ask the primary first: in handling the request, it creates the account that this replica reads with.
             PassStep::Tables(after) => match self.call(primary, VerifyRequest::Tables(after.clone())).await {
@@ -277,8 +273,9 @@ impl Driver {
         }
     }
 
-    async fn read_own(&mut self, chunk: &TableChunk, position: String) -> StepResult {
-        if self.fatal_reads.is_damaged(&chunk.table, self.shared.incidents.last_crash()) {
+    async fn read_own(&self, chunk: &TableChunk, position: String) -> StepResult {
+        let last_crash = self.shared.incidents.last_crash();
+        if self.shared.verify.fatal_reads().is_damaged(&chunk.table, last_crash) {
             let (seen, digest_version) = (ChunkDigest::Damaged, self.verifier.digest_version());
             return StepResult::Look(ChunkRead {
                 seen,
@@ -292,8 +289,10 @@ impl Driver {
         }
         let began = clock::now();
         let result = to_result(read_chunk(self.verifier.as_ref(), chunk).await.0);
-        if !matches!(result, StepResult::Look(_)) {
-            self.fatal_reads.record_failure(&chunk.table, began);
+        match &result {
+            StepResult::Look(ChunkRead { until: None, .. }) => self.shared.verify.fatal_reads().record_success(&chunk.table),
+            StepResult::Look(_) => {}
+            _ => self.shared.verify.fatal_reads().record_failure(&chunk.table, began),
         }
         result
     }

@@ -27,12 +27,24 @@ impl FatalReads {
         self.failed_at = self.failed_at.filter(|first| began.at_least_since(*first) < EXIT_TIME_MAX).or(Some(began));
     }
 
-    pub(super) fn is_damaged(&mut self, table: &Table, last_crash: Option<Clocks>) -> bool {
-        let Some((suspect, crashes)) = &mut self.suspect else { return false };
+    /// Call it when `table` has been read to its end.
+    pub(super) fn record_success(&mut self, table: &Table) {
+        if self.suspect.as_ref().is_some_and(|(suspect, _)| suspect == table) {
+            *self = Self::default();
+        }
+    }
+
+    /// The table whose reading was followed by a crash, and how often.
+    pub(super) fn crashed_in(&mut self, last_crash: Option<Clocks>) -> Option<(&Table, u32)> {
+        let (suspect, crashes) = self.suspect.as_mut()?;
         let led_to_crash =
             |read: &mut Clocks| last_crash.is_some_and(|at| at.raw >= read.raw && at.at_least_since(*read) < EXIT_TIME_MAX);
         *crashes += u32::from(self.failed_at.take_if(led_to_crash).is_some());
-        suspect == table && *crashes >= CRASHES_AS_PROOF
+        (*crashes > 0).then_some((suspect, *crashes))
+    }
+
+    pub(super) fn is_damaged(&mut self, table: &Table, last_crash: Option<Clocks>) -> bool {
+        self.crashed_in(last_crash).is_some_and(|(suspect, crashes)| suspect == table && crashes >= CRASHES_AS_PROOF)
     }
 }
 
@@ -51,5 +63,9 @@ mod tests {
         assert!(!reads.is_damaged(&table("t"), Some(at(11))), "no crash followed the second failure");
         assert!(reads.is_damaged(&table("t"), Some(at(21))));
         assert!(!reads.is_damaged(&table("other"), Some(at(21))));
+        reads.record_success(&table("other"));
+        assert_eq!(reads.crashed_in(Some(at(21))), Some((&table("t"), 2)));
+        reads.record_success(&table("t"));
+        assert_eq!(reads.crashed_in(Some(at(21))), None);
     }
 }
