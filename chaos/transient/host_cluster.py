@@ -73,10 +73,10 @@ class HostCluster:
             PROGRAMS / "regentctl", "--address", addresses, "--token-file", SECRET, "--token-without-tls", *args, quiet=True
         )
 
-    def configure(self, *assignments: str) -> str:
+    def configure(self, *assignments: str, host: Host | None = None) -> str:
         """Changes the cluster configuration, which needs TLS."""
         login = [
-            f"--address=https://{self.wait_healthy().address}:8008",
+            f"--address=https://{(host or self.wait_healthy()).address}:8008",
             f"--cacert={self.home}/tls/ca.pem",
             f"--token-file={SECRET}",
         ]

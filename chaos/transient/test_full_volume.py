@@ -46,6 +46,11 @@ def leave_free(host, size):
     run("fallocate", f"--length={shutil.disk_usage(host.volume).free - size}", host.volume / "ballast")
 
 
+def fill(host):
+    """Root may also use the reserved blocks."""
+    subprocess.run(["fallocate", "--length=1G", host.volume / "ballast"], check=False, stderr=subprocess.DEVNULL)
+
+
 def inodes(cluster):
     return [(host.volume / "data").stat().st_ino for host in cluster.hosts]
 
@@ -86,8 +91,7 @@ def test_full_volumes_recover_by_themselves(is_running):
             for host in [] if is_running else cluster.hosts:
                 stack.enter_context(host.all_killed())
             for host in cluster.hosts:
-                # Root may also use the reserved blocks.
-                subprocess.run(["fallocate", "--length=1G", host.volume / "ballast"], check=False, stderr=subprocess.DEVNULL)
+                fill(host)
         wait_for("free space", lambda: all(shutil.disk_usage(host.volume).free > 64 * MIB for host in cluster.hosts), 90)
         primary = cluster.wait_healthy()
         assert cluster.client(primary).sql(ROWS) == rows
@@ -140,6 +144,29 @@ def test_binlogs_stay_for_a_consumer_that_is_away():
             host = cluster.hosts[index]
             keep_filling(host, until=lambda host=host, index=index: logs(host)[0] != oldest[index])
             assert needed[index] in logs(host)
+        write_logs_and_fill(cluster, primary)
+        wait_for("the consumer's name", lambda: "until `cdc` has read it [LogsKept]" in cluster.ctl("list"), 30)
+        # Longer than a PostgreSQL standby's grace period.
+        time.sleep(40)
+        assert [name for name, host in zip(needed, cluster.hosts, strict=True) if name not in logs(host)] == []
+        cluster.configure("parameters.binlog_expire_logs_seconds=30", host=primary)
+        wait_for("free space", lambda: all(shutil.disk_usage(host.volume).free > 64 * MIB for host in cluster.hosts), 90)
+        write_logs(cluster, cluster.wait_healthy(), 1, cluster.hosts)
+
+
+def write_logs_and_fill(cluster, primary):
+    """Afterwards every volume is full, and the consumer's logs take a third of it."""
+    for host in cluster.hosts:
+        (host.volume / "ballast").unlink(missing_ok=True)
+    write_logs(cluster, primary, 5, cluster.hosts)
+
+    def is_full():
+        for host in cluster.hosts:
+            fill(host)
+        time.sleep(5)
+        return all(shutil.disk_usage(host.volume).free < 32 * MIB for host in cluster.hosts)
+
+    wait_for("the last purge", is_full, 90)
 
 
 # A PostgreSQL consumer has a slot, which the supervisor's tests cover.

@@ -71,6 +71,8 @@ pub(crate) struct Shared {
     pub(crate) incidents: crate::server::incidents::Incidents,
     /// The replicas and consumers that have streamed from this server.
     pub(crate) log_readers: watch::Sender<crate::data::log_readers::Sightings>,
+    /// Names the consumer whose logs fill the volume.
+    pub(crate) purge_warning: watch::Sender<Option<String>>,
     /// See [`regent_engine::traits::Health::schema_hazards`].
     pub(crate) schema_hazards: watch::Sender<Vec<String>>,
     /// Set if the server is older than its data, and no reclone will fix that.

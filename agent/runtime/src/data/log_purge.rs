@@ -1,11 +1,12 @@
 //! Keeps binlogs and WAL from filling the data volume. The server limits them by age or by a fixed size, so a busy day would
 //! otherwise stop all members at once.
 
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use regent_core::view::VolumeView;
-use regent_core::{EngineKind, Position};
+use regent_core::{EngineKind, Position, Reason};
 use regent_engine::host::request_data;
 use regent_engine::{EngineError, Fault};
 use regent_supervisor::protocol::{DataRead, LogPoint, OldLogs};
@@ -29,7 +30,7 @@ const WAL_FREE_MAX: u64 = 2 << 30;
 /// With less free space the volume counts as full. The server may then hang in its own purge.
 const FULL_BELOW: u64 = 32 << 20;
 /// A query's temporary files can fill the volume too, but then the query fails and frees them.
-const CONSUMER_GRACE: Duration = Duration::from_secs(30);
+const STANDBY_GRACE: Duration = Duration::from_secs(30);
 
 impl Prober {
     /// Runs until the agent exits.
@@ -42,6 +43,7 @@ impl Prober {
                 had_room_at = Instant::now();
             }
             if missing_bytes(self.engine.kind(), volume) == 0 {
+                self.shared.purge_warning.send_replace(None);
                 continue;
             }
             let freed = self.purge(volume, had_room_at.elapsed()).await;
@@ -67,25 +69,27 @@ impl Prober {
             tracing::debug!(%error, "Cannot write a checkpoint");
         }
         let Some(readers) = Readers::gather(&self.shared).await else { return Ok(0) };
-        let is_spare = |end: &Position| readers.have(end);
-        let logs = if is_up && !is_full && self.engine.binlog_replication().is_some() {
-            None
-        } else {
-            Some(old_logs(&self.shared).await?)
+        let binlog = self.engine.binlog_replication().filter(|_| is_up);
+        let logs = if binlog.is_some() && !is_full { OldLogs::default() } else { old_logs(&self.shared).await? };
+        let waits_for = OnceLock::new();
+        let is_spare = |end: &Position| {
+            readers.members_and_archive_have(end) && readers.consumer_lacking(end).map(|name| waits_for.set(name)).is_none()
         };
-        // Only the server can read the heads of encrypted binlogs.
-        let Some(logs) = logs.filter(|logs| logs.held.is_some()) else {
-            let Some(binlog) = self.engine.binlog_replication().filter(|_| is_up) else { return Ok(0) };
-            return binlog.purge_binlogs(missing, &is_spare, TIMEOUT).await;
+        let freed = match binlog {
+            // Only the server can read the heads of encrypted binlogs.
+            Some(binlog) if logs.held.is_none() => binlog.purge_binlogs(missing, &is_spare, TIMEOUT).await?,
+            _ => self.remove_files(&logs, missing, is_spare).await?,
         };
-        let freed = self.remove_files(&logs, missing, is_spare).await?;
-        // Another user of the volume must not cost a consumer its place.
-        if freed > 0 || full_for < CONSUMER_GRACE || logs.total_bytes < volume.size_bytes / 3 {
+        self.shared.purge_warning.send_replace(waits_for.get().filter(|_| freed < missing).map(|name| kept_for(name)));
+        // A CDC consumer of PostgreSQL has a slot, so the reader is a standby, which can be cloned again. Another user of the
+        // volume must not cost it its place.
+        let is_stuck = freed == 0 && full_for >= STANDBY_GRACE && logs.total_bytes >= volume.size_bytes / 3;
+        if !is_stuck || self.engine.kind() != EngineKind::Postgres {
             return Ok(freed);
         }
         let freed = self.remove_files(&logs, missing, |end| readers.members_and_archive_have(end)).await?;
         if freed > 0 {
-            tracing::error!("The volume is full, so logs were purged that a CDC consumer or a standby has not read");
+            tracing::error!("The volume is full, so WAL was purged that a standby without a slot has not read");
         }
         Ok(freed)
     }
@@ -101,6 +105,11 @@ impl Prober {
         let Some(last) = last else { return Ok(0) };
         request_data(self.shared.host(), DataRead::RemoveOldLogs { last }, TIMEOUT).await.map(|_| freed)
     }
+}
+
+fn kept_for(consumer: &str) -> String {
+    let consumer = Reason::escape(consumer);
+    Reason::LogsKept.tag(format!("the data volume is filling, and the oldest binlog or WAL stays until `{consumer}` has read it"))
 }
 
 pub(super) async fn old_logs(shared: &Shared) -> Result<OldLogs, EngineError> {

@@ -32,8 +32,8 @@ const ASK_EVERY: u8 = 4;
 /// An older record only keeps more.
 const SAVE_INTERVAL: Duration = Duration::from_secs(300);
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// A consumer that is away for longer is forgotten. That is the default expiry of binlogs.
-const REMEMBER_MS: u64 = 24 * 3600 * 1000;
+/// The default expiry of binlogs.
+const DAY_MS: u64 = 24 * 3600 * 1000;
 /// PostgreSQL's clients choose their own names.
 const CONSUMERS_MAX: usize = 100;
 
@@ -79,10 +79,10 @@ impl Readers {
         Some(Self { members_and_archive, consumers })
     }
 
-    /// Whether none of them needs the log up to `end`.
-    pub(super) fn have(&self, end: &Position) -> bool {
+    /// The name of a consumer that needs the log up to `end`.
+    pub(super) fn consumer_lacking(&self, end: &Position) -> Option<&str> {
         let has = |seen: &Sighting| seen.position.as_ref().is_some_and(|position| reaches(position, end));
-        self.members_and_archive_have(end) && self.consumers.0.values().all(has)
+        self.consumers.0.iter().find(|(_, seen)| !has(seen)).map(|(name, _)| name.as_str())
     }
 
     pub(super) fn members_and_archive_have(&self, end: &Position) -> bool {
@@ -99,9 +99,17 @@ async fn ask_others(shared: &Arc<Shared>) -> Vec<(MemberId, Option<Position>)> {
         answers.into_iter().map(Result::unwrap_or_default).map(|answer| (answer.held, answer.seen)).unzip();
     shared.log_readers.send_modify(|own| {
         seen.into_iter().for_each(|seen| own.merge(seen));
-        own.forget_old(clock::wall_ms());
+        own.forget_old(clock::wall_ms(), expiry_ms(shared));
     });
     others.into_iter().zip(held).collect()
+}
+
+/// A consumer that is away for longer is forgotten, because the server itself then deletes its binlogs.
+fn expiry_ms(shared: &Shared) -> u64 {
+    let parameters = shared.operations.config().parameters();
+    let number = |name: &str| parameters.get(name)?.trim().parse::<u64>().ok().filter(|number| *number > 0);
+    let seconds = number("binlog_expire_logs_seconds").map(|seconds| seconds.saturating_mul(1000));
+    seconds.or_else(|| Some(number("expire_logs_days")?.saturating_mul(DAY_MS))).unwrap_or(DAY_MS)
 }
 
 /// Answers another member. While the server is down, its files tell what it holds at least.
@@ -159,7 +167,6 @@ impl Prober {
 impl Sightings {
     /// Several readers may share a name. The one that is furthest behind counts.
     fn record(&mut self, mut readers: Vec<(String, Option<Position>)>, members: &[String], at_ms: u64) {
-        self.forget_old(at_ms);
         readers.sort_by_key(|(name, position)| (name.clone(), position.as_ref().map(Position::amount)));
         readers.dedup_by(|(name, _), (earlier, _)| name == earlier);
         for (name, position) in readers {
@@ -182,8 +189,8 @@ impl Sightings {
         }
     }
 
-    fn forget_old(&mut self, now_ms: u64) {
-        self.0.retain(|_, seen| now_ms.saturating_sub(seen.at_ms) < REMEMBER_MS);
+    fn forget_old(&mut self, now_ms: u64, expiry_ms: u64) {
+        self.0.retain(|_, seen| now_ms.saturating_sub(seen.at_ms) < if seen.is_member { DAY_MS } else { expiry_ms });
     }
 }
 
@@ -196,8 +203,8 @@ mod tests {
     }
 
     fn spare_up_to(consumers: &Sightings) -> Option<u64> {
-        let readers = Readers { members_and_archive: vec![at_lsn(90)], consumers: consumers.clone() };
-        (0..100).rfind(|lsn| readers.have(&at_lsn(*lsn)))
+        let readers = Readers { members_and_archive: Vec::new(), consumers: consumers.clone() };
+        (0..=90).rfind(|lsn| readers.consumer_lacking(&at_lsn(*lsn)).is_none())
     }
 
     #[test]
@@ -211,7 +218,9 @@ mod tests {
         seen(&mut there, &[Some(50)], 4);
         here.merge(there);
         assert_eq!(spare_up_to(&here), Some(50));
-        here.forget_old(4 + REMEMBER_MS);
+        here.forget_old(4 + DAY_MS, 2 * DAY_MS);
+        assert_eq!(spare_up_to(&here), Some(50));
+        here.forget_old(4 + DAY_MS, DAY_MS);
         assert_eq!(spare_up_to(&here), Some(90));
     }
 }

@@ -192,6 +192,7 @@ async fn run_agent(
         },
         record,
     );
+    member.set_cloned_in(shared.skips.borrow().epoch);
     let outage = super::outage::OutageLog::open(&config.directory, &mut member);
     let (dead_man_tx, requests) = mpsc::channel(64);
     crate::task::spawn(super::execute::drive_dead_man_switch(Arc::clone(&shared), requests));
@@ -300,6 +301,7 @@ fn new_shared(
         crash_reason: watch::Sender::default(),
         incidents: crate::server::incidents::Incidents::load(&config.directory),
         log_readers: watch::Sender::default(),
+        purge_warning: watch::Sender::default(),
         schema_hazards: watch::Sender::default(),
         downgrade_warning: watch::Sender::default(),
         unreachable_reason: watch::Sender::default(),

@@ -50,7 +50,8 @@ impl Runtime {
         if let Some(problem) = self.shared.mount_error.borrow().as_ref() {
             report.trouble.clone_from(problem);
         }
-        self.shared.incidents.add_to(report, clock::now());
+        let crashed_in = self.shared.verify.crashed_in(self.shared.incidents.last_crash());
+        self.shared.incidents.add_to(report, clock::now(), crashed_in.as_deref());
         report.verify = self.shared.verify.view(report.role);
         report.certificate = self.shared.certificate();
         report.capture = self.shared.cdc.view();
@@ -60,6 +61,7 @@ impl Runtime {
         report.warnings.extend(self.shared.password_rotation.warning());
         report.warnings.extend(self.shared.db_tls.warnings());
         report.warnings.extend(self.shared.downgrade_warning.borrow().clone());
+        report.warnings.extend(self.shared.purge_warning.borrow().clone());
         report.warnings.extend(self.shared.schema_hazards.borrow().iter().filter(|_| self.member.is_serving()).cloned());
         let unapplied = crate::server::unapplied::warnings(&self.shared, report, self.member.record());
         report.warnings.extend(unapplied);
