@@ -38,6 +38,7 @@ tools=$("$chaos/apps/install.sh" lint)/lint
 [ -n "$keep" ] || trap '"$chaos/kube/down.sh" --name "$name"' EXIT
 is_up || "$chaos/kube/up.sh" --level nodes --name "$name" >/dev/null
 load_settings
+"$chaos/kube/build.sh" helm >/dev/null
 "$chaos/kube/images.sh" load "$REGENT_IMAGE_ARCHIVE" --name "$name" >/dev/null
 
 export KUBECONFIG=$kubeconfig PATH=$bin:$PATH REGENT_S3_HOST=$gateway

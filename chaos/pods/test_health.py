@@ -128,8 +128,10 @@ class Kubernetes(Platform):
         found = PROD.get("databases,pods,poddisruptionbudgets,endpointslices")["items"]
         named = {(item["kind"], item["metadata"]["name"]): item for item in found}
         yield from database_claims(named["Database", "shop"]["status"])
-        budget = named["PodDisruptionBudget", "shop-regent"]["status"]
-        yield Claim("disruption budget", CLUSTER, "redundant", budget["disruptionsAllowed"] > 0)
+        budget = named["PodDisruptionBudget", "shop-regent"]
+        yield Claim("disruption budget", CLUSTER, "redundant", budget["status"]["disruptionsAllowed"] > 0)
+        # A pod that is not ready would hide a budget that Regent has left open.
+        yield Claim("maxUnavailable of the budget", CLUSTER, "redundant", budget["spec"]["maxUnavailable"] > 0)
         readers, writers = endpoints(found, "shop-replicas"), endpoints(found, "shop-primary")
         for member in self.members:
             yield Claim("endpoints of shop-replicas", member.name, "readable_replica", member.name in readers)
