@@ -149,7 +149,7 @@ impl Runtime {
                     view.why_not = if view.why_not.is_empty() { reason } else { format!("{reason}; {}", view.why_not) };
                     view.writable = false;
                     view.estimated_failover_ms = None;
-                    view.probes.extend(health::replicated_probe(granted.and(coordinator.last_write_age(now))));
+                    view.probes.extend(health::replicated_probe(coordinator.last_write_age(now).filter(|_| granted.is_some())));
                 }
                 members.insert(id, view);
             }
