@@ -113,7 +113,8 @@ async fn rolling_ca_rotation_keeps_members_connected_and_revokes_the_old_ca() {
         std::fs::copy(dir.join(file), old.join(file)).unwrap();
     }
     let stolen = certs::files(&old, MemberId(9));
-    let thief = impersonate(&cluster, 9, Tls::load(&stolen.ca, &stolen.cert, &stolen.key).unwrap()).await;
+    let stolen = || Tls::load(&stolen.ca, &stolen.cert, &stolen.key).unwrap();
+    let thief = impersonate(&cluster, 9, stolen()).await;
     assert!(thief.call(MemberId(1), PeerRequest::MemberStatus, TIMEOUT).await.is_ok());
 
     // Opens a new connection between each pair of members, with the certificates that they currently have.
@@ -144,8 +145,9 @@ async fn rolling_ca_rotation_keeps_members_connected_and_revokes_the_old_ca() {
     // The old certificate fails on the existing connection, and on a new one.
     let pooled = thief.call(MemberId(1), PeerRequest::MemberStatus, TIMEOUT).await.unwrap_err();
     assert!(pooled.to_string().contains("no longer trusted"), "{pooled}");
-    let new = thief.call(MemberId(1), PeerRequest::MemberStatus, TIMEOUT).await.unwrap_err();
-    assert!(matches!(new, CallError::Unreachable { .. } | CallError::Broken { .. }), "{new}");
+    // The pool may hold a second connection, which was opened in advance.
+    let new = call_address(&stolen(), &cluster.address(1).to_string(), &PeerRequest::MemberStatus, TIMEOUT).await.unwrap();
+    assert!(matches!(&new[..], [(_, Err(error))] if !error.contains("answered")), "the handshake succeeded: {new:?}");
     thief.shutdown().await;
     cluster.shutdown().await;
 }
