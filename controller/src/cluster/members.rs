@@ -82,6 +82,10 @@ pub struct Member {
 
 /// The state of a replica whose agent is unreachable.
 const UNREACHABLE: &str = "silent";
+/// The state of a primary whose agent is unreachable, and whose server ran at its last report.
+const SILENT_PRIMARY: &str = "silent primary";
+/// The state of a primary whose server runs.
+const RUNNING: &str = "running";
 /// The state of a replica that has all data.
 const STREAMING: &str = "streaming";
 /// The state of a replica that clients may read from, although it may lack data.
@@ -152,14 +156,16 @@ impl Member {
 }
 
 impl View {
-    /// Reads a `GET /cluster` reply. A replica's state comes from its [`Health`], because an older agent calls every running
+    /// Reads a `GET /cluster` reply. A member's state comes from its [`Health`], because an older agent calls every running
     /// replica `streaming`.
     pub(crate) fn from_reply(reply: &serde_json::Value) -> serde_json::Result<Self> {
         let mut view = Self::deserialize(reply)?;
         let Ok(cluster) = ClusterView::deserialize(reply) else { return Ok(view.mark_unreachable()) };
         for (member, reported) in view.members.iter_mut().zip(&cluster.members) {
             let state = match Health::of(reported, &cluster) {
-                _ if reported.role != message::Role::Replica || reported.server != ServerStatus::Running => continue,
+                _ if reported.server != ServerStatus::Running || reported.id.is_source() => continue,
+                health if reported.role != message::Role::Replica && health.reachable.is_yes() => continue,
+                _ if reported.role != message::Role::Replica => SILENT_PRIMARY,
                 health if !health.reachable.is_yes() => UNREACHABLE,
                 // Commits have one copy until it is back in the sync set, so no other pod may be stopped yet.
                 health if health.has_all_data.is_yes() && health.promotable != Answer::No(Reason::NotInSyncSet) => STREAMING,
@@ -225,8 +231,18 @@ impl View {
 
     /// Whether the cluster tolerates a failure without its witness. `desired` is the StatefulSet's replica count.
     pub(crate) fn can_drop_witness(&self, desired: i32) -> bool {
-        let has_copy = |member: &&Member| Some(member.id) == self.primary || member.is_current_replica();
-        desired >= 3 && self.members.iter().filter(has_copy).filter(|member| member.is_reachable_voter()).count() >= 3
+        desired >= 3 && self.copies().filter(|member| member.is_reachable_voter()).count() >= 3
+    }
+
+    /// The members that are known to have all data.
+    pub(crate) fn copies(&self) -> impl Iterator<Item = &Member> {
+        let primary = self.running_primary().filter(|primary| primary.state == RUNNING);
+        self.members.iter().filter(|member| member.is_current_replica()).chain(primary)
+    }
+
+    /// The primary, unless its server is known not to run. It may take writes while its agent is silent.
+    pub(crate) fn running_primary(&self) -> Option<&Member> {
+        self.primary().filter(|primary| [RUNNING, SILENT_PRIMARY].contains(&&*primary.state) && !self.is_standby())
     }
 
     pub(crate) fn is_standby(&self) -> bool {
@@ -268,8 +284,7 @@ impl View {
     pub fn evictable(&self, set: &str, first: i32, replicas: i32) -> i32 {
         let ordinals = first..first.saturating_add(replicas);
         let in_range = |member: &&Member| member.ordinal(set).is_some_and(|ordinal| ordinals.contains(&ordinal));
-        let has_copy = |member: &&Member| Some(member.id) == self.primary || member.is_current_replica();
-        let copies = self.members.iter().filter(in_range).filter(has_copy).count();
+        let copies = self.copies().filter(in_range).count();
         let is_intact =
             i32::try_from(copies).is_ok_and(|copies| copies >= replicas) && self.witness().is_none_or(Member::is_reachable_voter);
         i32::from(replicas < 2 || is_intact)
@@ -324,6 +339,31 @@ mod tests {
         let (brief, lasting) = (view_with(String::new()), view_with(Reason::ReplicaDisconnected.tag("not connected")));
         assert_eq!([&brief, &lasting].map(|view| view.evictable("shop", 0, 2)), [0, 0]);
         assert_eq!([&brief, &lasting].map(|view| view.is_readable_replica("shop-1")), [true, false]);
+    }
+
+    #[test]
+    fn primary_is_no_copy_while_its_agent_is_silent_or_its_server_is_down() {
+        let verdict = |server, why_not| {
+            let member =
+                |id: u64| MemberView { id: regent_core::MemberId(id), name: format!("shop-{id}"), ..MemberView::default() };
+            let members = vec![
+                MemberView { role: message::Role::Primary, server, why_not, ..member(1) },
+                MemberView { role: message::Role::Replica, server: ServerStatus::Running, in_sync_set: true, ..member(2) },
+            ];
+            let mut cluster = ClusterView { primary: Some(members[0].id), members, ..ClusterView::default() };
+            cluster.sync.mode = regent_core::state::SyncMode::Sync;
+            let mut reply = serde_json::json!(cluster);
+            reply["members"][0]["state"] = reply["members"][0]["server"].clone();
+            let view = View::from_reply(&reply).unwrap();
+            (
+                view.copies().map(|copy| copy.id).collect::<Vec<_>>(),
+                view.evictable("shop", 1, 2),
+                view.running_primary().is_some(),
+            )
+        };
+        assert_eq!(verdict(ServerStatus::Running, String::new()), (vec![2, 1], 1, true));
+        assert_eq!(verdict(ServerStatus::Running, Reason::MemberUnreachable.tag("no report")), (vec![2], 0, true));
+        assert_eq!(verdict(ServerStatus::Stopped, String::new()), (vec![2], 0, false));
     }
 
     fn view(primary: u64, leader: Option<u64>) -> View {

@@ -385,14 +385,12 @@ fn render_input(database: &Database, observed: &ObservedState, version: &str) ->
 
 /// The primary's pod, while its server runs. [`serving::writable_pod`] tells whether it takes writes.
 pub(super) fn running_primary(view: &View) -> Option<&str> {
-    let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
-    (primary.state == "running" && !view.is_standby()).then_some(primary.name.as_str())
+    view.running_primary().map(|primary| primary.name.as_str())
 }
 
-/// The pods of the streaming replicas and of the running primary.
+/// The pods that are known to have all data.
 pub(super) fn synced_pods(view: &View) -> impl Iterator<Item = &str> {
-    let replicas = view.members.iter().filter(|member| member.is_current_replica()).map(|member| member.name.as_str());
-    replicas.chain(running_primary(view))
+    view.copies().map(|member| member.name.as_str())
 }
 
 fn check_redundant(database: &Database, observed: &ObservedState, copies: usize) -> ConditionResult {

@@ -182,7 +182,7 @@ fn next_pod(database: &Database, observed: &ObservedState) -> i32 {
     (0..scale::pod_count(database, observed)).rev().find(|ordinal| !is_done(ordinal)).unwrap_or(0)
 }
 
-/// Whether pod `ordinal` has all data: it is the running primary or a streaming replica.
+/// Whether pod `ordinal` is known to have all data.
 pub(super) fn is_pod_synced(database: &Database, observed: &ObservedState, ordinal: i32) -> bool {
     let pod = format!("{}-{ordinal}", name(database));
     observed.view.as_ref().is_some_and(|view| synced_pods(view).any(|copy| copy == pod))
