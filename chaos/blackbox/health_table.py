@@ -364,7 +364,13 @@ def connections_exhausted(target: Target) -> Iterator[None]:
     with target.known_as("crowded"), ExitStack() as sessions:
         for _ in range(int(target.sql("SHOW max_connections;" if POSTGRES else "SELECT @@max_connections;")) + 1):
             sessions.enter_context(open_session(client))
-        wait_for("a refused connection", lambda: error_of(lambda: run(*client, stdin="SELECT 1;")), 60)
+
+        def is_refused() -> str:
+            # A surface's short session may have held a slot.
+            sessions.enter_context(open_session(client))
+            return error_of(lambda: run(*client, stdin="SELECT 1;"))
+
+        wait_for("a refused connection", is_refused, 60)
         yield
 
 
