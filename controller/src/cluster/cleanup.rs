@@ -82,6 +82,7 @@ impl Reconciler {
             addresses,
             self.agent_port,
             trust.clone(),
+            false,
         );
         let view = self.fetch_view(&pods, &trust, selector_pod.or_else(|| slice_pod.map(|(name, _)| name))).await;
         // A selector has no UID and may match a recreated pod, so confirm with the agents that the pod is the primary.

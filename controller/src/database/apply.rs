@@ -89,7 +89,7 @@ pub(super) async fn reconcile_stored(
     let (observer, objects) =
         (&Observer::new(client, database, agent_port), &Objects::with_manager(MANAGER, client.clone(), namespace));
     let (observed, agents, live) = &Box::pin(observer.observe_all(cluster)).await?;
-    agents.have_polled(poller, (namespace.clone(), database.name_any()));
+    agents.have_polled(poller, (namespace.clone(), database.name_any()), database.backup_config().is_some());
     let platform = Platform { client, observer, objects, agents, cluster, database, spec, observed, live };
     let (mut progress, timestamp) = (Box::pin(platform.begin(&stored.status)).await, Timestamp::now());
     let now = &timestamp.to_string();

@@ -50,8 +50,13 @@ impl AgentClient {
         }
     }
 
-    pub(in crate::database) fn have_polled(&self, poller: &crate::cluster::poller::Poller, database: (String, String)) {
-        poller.follow(database, self.addresses.clone(), self.port, self.tls_trust.clone());
+    pub(in crate::database) fn have_polled(
+        &self,
+        poller: &crate::cluster::poller::Poller,
+        database: (String, String),
+        has_backups: bool,
+    ) {
+        poller.follow(database, self.addresses.clone(), self.port, self.tls_trust.clone(), has_backups);
     }
 
     /// Fetches and merges the cluster views of all agents. The requests are concurrent, so unreachable agents cost one timeout.
