@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use regent_client::Method;
 use regent_core::requests::{ChangePrimary, Recover, Reinitialize};
+use regent_core::serving::Serving;
 use regent_core::state::{HistoryEntry, Outcome, PromotionReason};
 use regent_core::switchover::{Options, Policy};
 use regent_core::view::{ClusterView, MemberView};
@@ -291,6 +292,8 @@ async fn send_when_ready(
     timeout: Duration,
 ) -> Result<Value, Failure> {
     let (slow_client, started) = (client.with_min_timeout(PROMOTE_TIMEOUT), Instant::now());
+    let (refusal, meanwhile) =
+        if Serving::of(before).ok { ("would stall writes", ", writes continue") } else { ("is not possible yet", "") };
     let mut blocked = Duration::ZERO;
     loop {
         let attempt = Instant::now();
@@ -304,10 +307,10 @@ async fn send_when_ready(
         blocked += if is_blocked { attempt.elapsed() + POLL_INTERVAL } else { Duration::ZERO };
         if is_blocked && blocked >= timeout {
             return Err(Failure::Refused(format!(
-                "the {action} would stall writes: {blocker}. Nothing was changed. Remove the cause, or allow more time with --wait"
+                "the {action} {refusal}: {blocker}. Nothing was changed. Remove the cause, or allow more time with --wait"
             )));
         }
-        terminal::note(&format!("waiting for {} s, writes continue: {blocker}", started.elapsed().as_secs()));
+        terminal::note(&format!("waiting for {} s{meanwhile}: {blocker}", started.elapsed().as_secs()));
         sleep(POLL_INTERVAL).await;
         if client.cluster().await?.epoch > before.epoch {
             return Err(Failure::Refused(format!("the primary changed while the {action} waited: see 'regentctl list'")));

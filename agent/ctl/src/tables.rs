@@ -8,7 +8,7 @@ use regent_core::message::{Role, ServerStatus};
 use regent_core::serving::Serving;
 use regent_core::state::{HistoryEntry, Outcome, Phase, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
-use regent_core::{EngineKind, MemberId};
+use regent_core::{EngineKind, MemberId, Reason};
 
 /// The phases of a failover or switchover, in order. In `freeze`, replicas stop receiving from the old primary.
 const PHASES: [&str; 6] = ["detect", "fence", "freeze", "choose", "promote", "publish"];
@@ -77,7 +77,10 @@ pub(crate) fn headline(view: &ClusterView) -> String {
 
 /// Why a write would fail, with the reason code.
 pub(crate) fn not_serving(serving: &Serving) -> String {
-    format!("no writable primary: {} [{}]", serving.message, serving.reason)
+    // A server takes writes without its agent until the lease ends.
+    let state =
+        if serving.cause() == Some(Reason::MemberUnreachable) { "no writable primary is known" } else { "no writable primary" };
+    format!("{state}: {} [{}]", serving.message, serving.reason)
 }
 
 /// Promotions and aborted switchovers, oldest first.

@@ -351,6 +351,16 @@ fn refusals_have_their_own_exit_codes() {
 }
 
 #[test]
+fn blocked_failover_does_not_say_that_writes_continue_during_an_outage() {
+    let fixture = Fixture::new();
+    fixture.fake.with_state(|state| {
+        (state.cluster.phase, state.error) = (None, Some(ActError::NotReady("db-2: replay is blocked".to_owned())));
+    });
+    let stderr = stderr_of(&fixture.run(&["failover", "--yes", "--wait", "1s"]));
+    assert!(stderr.contains("the failover is not possible yet: db-2") && !stderr.contains("writes continue"), "{stderr}");
+}
+
+#[test]
 fn blocked_switchover_and_its_dry_run_report_progress_and_the_blocker() {
     let fixture = Fixture::new();
     fixture.fake.with_state(|state| state.error = Some(ActError::NotReady("db-2: replay is blocked".to_owned())));
