@@ -361,6 +361,7 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
     let primary = state.primary.as_ref().is_some_and(|primary| primary.member == id);
     let lag = report.position.as_ref().zip(primary_pos).filter(|_| !primary).and_then(|(own, primary)| own.missing_from(primary));
     let problems = report.problems();
+    let can_apply = !problems.has_any(&[Reason::ApplierStopped, Reason::RecloneNeeded]);
     MemberView {
         id,
         name: info.map(|info| info.name.clone()).unwrap_or_default(),
@@ -376,7 +377,9 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
         life: report.life,
         lag,
         lag_ms: report.lag_ms.filter(|_| !primary).map(|ms| ms.max(unheard_ms(report, problems, lag))),
-        estimated_failover_ms: candidate_apply_ms(id, report, state).map(|ms| ms.saturating_add(BASE_FAILOVER_MS)),
+        estimated_failover_ms: candidate_apply_ms(id, report, state)
+            .filter(|_| can_apply)
+            .map(|ms| ms.saturating_add(BASE_FAILOVER_MS)),
         lease_ms: None,
         writable: is_writable(id, report.role, report, state),
         says_writable: false,
