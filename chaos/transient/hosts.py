@@ -135,6 +135,21 @@ class Host:
             yield
 
     @contextmanager
+    def server_without_memory(self) -> Iterator[None]:
+        """The kernel kills the running server when it next needs memory. The block must wait for that."""
+        group = self.groups["memory"] / "server"
+        group.mkdir()
+        try:
+            (group / "memory.limit_in_bytes").write_text("1M")
+            for pid in self.pids():
+                if not _is_regent(pid):
+                    (group / "cgroup.procs").write_text(str(pid))
+            yield
+        finally:
+            wait_for("the server's end", lambda: not (group / "cgroup.procs").read_text())
+            group.rmdir()
+
+    @contextmanager
     def server_stopped(self) -> Iterator[None]:
         """The server's processes get SIGSTOP, so they hang and write nothing more into the log."""
         pids = {pid for pid in self.pids() if not _is_regent(pid)}

@@ -52,6 +52,24 @@ def test_replicas_are_recloned_after_unforeseen_applier_errors_and_remember_them
     events = cluster.ctl("audit")
     assert f"On {name}, the applier stopped: " in events and f"On {name}, the data were recloned: " in events, events
     assert "[MemberUnreachable]" not in events, events
+    replica = next(host for host in cluster.hosts if host.name == name)
+    before = (replica.volume / "data").stat().st_ino
+    cluster.ctl("reclone", name, "--force", "--yes")
+    wait_for("the clone", lambda: (replica.volume / "data").stat().st_ino != before)
+    cluster.wait_healthy()
+    assert json.loads((replica.agent_directory / "incidents.json").read_text()) == []
+
+
+def test_oom_kills_count_as_crashes(cluster):
+    primary = cluster.wait_healthy()
+    replica = next(host for host in cluster.hosts if host != primary)
+    for _ in range(3):
+        wait_for("a running server", lambda: member(cluster, replica)["server"] == "running")
+        with replica.server_without_memory():
+            wait_for("the kill", lambda: error_of(lambda: cluster.client(replica).sql("SELECT length(repeat(uuid(), 400000))")))
+            wait_for("its report", lambda: member(cluster, replica)["server"] != "running", pause=0.05)
+    wait_for("the count", lambda: "the server crashed 3 times in 10 minutes [ServerCrashing]" in cluster.ctl("list"), 30)
+    assert "signal 9, probably for lack of memory" in cluster.ctl("audit")
 
 
 def test_table_is_checked_soon_after_ddl_has_rebuilt_it(cluster):
@@ -154,6 +172,7 @@ def test_forced_failover_passes_over_what_no_replica_can_apply(cluster, restarte
         successor, other = replicas
         listed = cluster.ctl("list", hosts=replicas)
         assert re.search(rf"(?m)^ {successor.name} .*(ApplierStopped|RecloneNeeded)", listed), listed
+        assert "estimated failover time" not in listed, listed
         step(cluster.ctl("failover", "--to", successor.name, "--allow-data-loss", "--yes", hosts=replicas))
         cluster.client(successor).sql("INSERT INTO written VALUES (4)")
         promotion = cluster.view()["history"][-1]

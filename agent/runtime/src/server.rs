@@ -11,6 +11,7 @@ pub(crate) mod exhaustion;
 pub(crate) mod incidents;
 pub(crate) mod inspector;
 pub(crate) mod mount_guard;
+pub(crate) mod oom_kills;
 pub(crate) mod ops;
 pub(crate) mod preflight;
 pub(crate) mod primary_probe;

@@ -20,6 +20,7 @@ use super::Event;
 use crate::membership::leaving::Departure;
 use crate::server::incidents::Incident;
 use crate::server::mount_guard::MountGuard;
+use crate::server::oom_kills::OomKills;
 use crate::shared::Shared;
 
 /// The timeout for inspecting the data directory. It includes the time to cancel a supervisor job that blocks the inspection.
@@ -36,6 +37,7 @@ struct Listener {
     stop_delay: Duration,
     server_ports: [u16; 2],
     mount_guard: MountGuard,
+    oom_kills: OomKills,
 }
 
 /// Maintains the supervisor link and forwards its events.
@@ -60,6 +62,7 @@ pub(crate) fn connect(
         bail!("the supervisor was connected twice");
     }
     let listener = Listener {
+        oom_kills: OomKills::new(),
         shared: Arc::clone(shared),
         engine,
         departure,
@@ -112,6 +115,7 @@ impl Listener {
     async fn on_exit(&self, exited: &Exited) {
         // Only the output of a server that gave up during its start may decide anything. Clients write into that of any other.
         let gave_up = exited.code != Some(0) && exited.signal != Some(SIGKILL);
+        let lacked_memory = self.oom_kills.have_grown() && exited.signal == Some(SIGKILL) && !exited.by_switch;
         let starting = gave_up && self.shared.operations.is_server_starting();
         if let Some(recovery) = self.engine.as_ref().filter(|_| starting).and_then(|engine| engine.wal_recovery()) {
             recovery.record_start_failure(&exited.tail);
@@ -128,11 +132,13 @@ impl Listener {
                 let cause = regent_core::Reason::escape(&exit_diagnosis::explain(&exited.tail, starting, &ports));
                 format!("the server{}{code}: {cause}", regent_core::compat::EXITED_WITH)
             }
+            _ if lacked_memory => format!("the server was terminated by signal {SIGKILL}, probably for lack of memory"),
             (_, Some(signal)) => format!("the server was terminated by signal {signal}"),
             _ => "the server exited".to_owned(),
         };
         tracing::warn!(reason, "Server ended");
-        if gave_up {
+        self.shared.verify.on_server_exit();
+        if gave_up || lacked_memory {
             self.shared.record_incident(if starting { Incident::FailedStart } else { Incident::Crash }, &reason);
         }
         if exited.code != Some(0) {

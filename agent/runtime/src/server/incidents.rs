@@ -40,6 +40,8 @@ pub(crate) struct Incidents {
     /// Newest first.
     recent: Mutex<VecDeque<(Incident, Clocks)>>,
     is_applier_stopped: AtomicBool,
+    /// An operator has asked for the next reclone, so it is no incident.
+    is_reclone_requested: AtomicBool,
     changed: Notify,
 }
 
@@ -137,7 +139,13 @@ impl Incidents {
     /// Call it when an operator has asked for a reclone.
     pub(crate) fn forget(&self) {
         self.lock().clear();
+        self.is_reclone_requested.store(true, Ordering::Relaxed);
         self.changed.notify_one();
+    }
+
+    /// Call it once after each reclone.
+    pub(crate) fn take_reclone_request(&self) -> bool {
+        self.is_reclone_requested.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn last_crash(&self) -> Option<Clocks> {

@@ -37,6 +37,8 @@ pub(crate) struct VerifyState {
     pass_requested: AtomicBool,
     /// The data were recloned or rewound, so earlier results are invalid.
     invalidated: AtomicBool,
+    /// A restart can be quicker than the driver's poll.
+    server_exited: AtomicBool,
     wake: Notify,
     fatal_reads: Mutex<FatalReads>,
 }
@@ -51,6 +53,7 @@ impl VerifyState {
             view: RwLock::default(),
             pass_requested: AtomicBool::new(false),
             invalidated: AtomicBool::new(false),
+            server_exited: AtomicBool::new(false),
             wake: Notify::new(),
             fatal_reads: Mutex::default(),
         }
@@ -65,6 +68,11 @@ impl VerifyState {
     /// The table in whose check the server has crashed, until it has been read whole.
     pub(crate) fn crashed_in(&self, last_crash: Option<Clocks>) -> Option<String> {
         self.fatal_reads().crashed_in(last_crash).map(|(table, _)| table.to_string())
+    }
+
+    /// Has all tables read again once the server is back.
+    pub(crate) fn on_server_exit(&self) {
+        self.server_exited.store(true, Ordering::Relaxed);
     }
 
     /// Discards earlier results after the data were replaced.

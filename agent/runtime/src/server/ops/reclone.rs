@@ -97,7 +97,7 @@ impl Executor {
         crate::server::unapplied::record_clone(&self.shared, before.1.epoch).await;
         self.shared.record_reclone();
         // The first clone of a new member has no cause.
-        if before.0.problems().has(regent_core::Reason::RecloneNeeded) {
+        if !self.shared.incidents.take_reclone_request() && before.0.problems().has(regent_core::Reason::RecloneNeeded) {
             self.shared.record_incident(crate::server::incidents::Incident::Reclone, &before.0.why_not);
         }
         tracing::info!("Replaced the data directory with the clone");

@@ -86,7 +86,7 @@ impl Driver {
     async fn run(mut self) {
         loop {
             self.reset_if_invalid().await;
-            self.server_restarted |= !self.is_server_running();
+            self.server_restarted |= self.shared.verify.server_exited.swap(false, Ordering::Relaxed) || !self.is_server_running();
             self.check_rebuilt_tables().await;
             self.publish(None, "");
             if !self.is_due() {
