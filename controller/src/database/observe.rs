@@ -152,6 +152,7 @@ impl<'a> Observer<'a> {
             Some(pod) => agents.backup_status(&pod).await,
             None => None,
         };
+        let renewed = set.as_ref().and_then(|set| Some(updated_pods(&pods, set.status.as_ref()?.update_revision.as_ref()?)));
         let (live_set, set) = (serde_json::json!(set), set.as_ref().map(ObservedStatefulSet::of));
         let is_restoring = restore::is_pending(self.database) || set.as_ref().is_some_and(|set| set.older.is_some());
         let restores = if is_restoring { agents.restore_reports().await } else { BTreeMap::new() };
@@ -170,7 +171,7 @@ impl<'a> Observer<'a> {
         let observed = ObservedState {
             taken: conflicts,
             in_the_way: foreign_claims,
-            renewed: set.as_ref().map(|set| updated_pods(&pods, &set.revision)).unwrap_or_default(),
+            renewed: renewed.unwrap_or_default(),
             set,
             origin,
             claims: claims.iter().filter_map(|claim| Claim::at(claim, name, Timestamp::now())).collect(),

@@ -102,7 +102,7 @@ pub struct ObservedStatefulSet {
     pub partition: i32,
     /// The pod count. For a stopped database, the count before it stopped.
     pub members: i32,
-    /// The update revision.
+    /// The update revision, or `pending` until Kubernetes has seen the newest spec.
     pub revision: String,
     /// How the owner and reader accounts are created at bootstrap.
     pub others: ExtraAccounts,
@@ -134,7 +134,14 @@ pub struct Claim {
     pub is_deleted: bool,
 }
 
+const PENDING_REVISION: &str = "pending";
+
 impl ObservedStatefulSet {
+    /// Whether its status still describes an earlier spec. Pods of the previous template then pass for updated ones.
+    pub(super) fn has_stale_status(&self) -> bool {
+        self.revision == PENDING_REVISION
+    }
+
     #[must_use]
     pub fn of(set: &StatefulSet) -> Self {
         let (spec, status) = (set.spec.clone().unwrap_or_default(), set.status.clone().unwrap_or_default());
@@ -168,8 +175,8 @@ impl ObservedStatefulSet {
             secret: annotation("from-secret"),
             key_secret: annotation("from-key-secret"),
         });
-        let is_current =
-            status.observed_generation == set.metadata.generation && status.update_revision == status.current_revision;
+        let is_seen = status.observed_generation == set.metadata.generation;
+        let is_current = is_seen && status.update_revision == status.current_revision;
         Self {
             made_of: set.annotations().get(SPEC_HASH).cloned().unwrap_or_default(),
             version: image.as_deref().and_then(|image| image.rsplit_once(':')).map(|(_, tag)| tag.to_owned()).unwrap_or_default(),
@@ -178,7 +185,7 @@ impl ObservedStatefulSet {
             storage: claim.map(requested_size).unwrap_or_default(),
             partition: spec.update_strategy.and_then(|strategy| strategy.rolling_update?.partition).unwrap_or(0),
             members: set.annotations().get(MEMBERS).and_then(|members| members.parse().ok()).unwrap_or(replicas),
-            revision: status.update_revision.unwrap_or_default(),
+            revision: if is_seen { status.update_revision.unwrap_or_default() } else { PENDING_REVISION.to_owned() },
             others: accounts,
             from,
             had: CurrentTuning {

@@ -168,6 +168,9 @@ pub(super) fn partition(database: &Database, observed: &ObservedState, hash: &st
     if template_changed {
         return last + i32::from(!blocking_pods(database, observed, last).is_empty());
     }
+    if set.has_stale_status() {
+        return set.partition;
+    }
     if (0..=last).all(|ordinal| observed.renewed.contains(&ordinal)) {
         return 0;
     }
@@ -204,13 +207,14 @@ fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) ->
     let mut missing: Vec<String> = missing.map(|other| format!("{}-{other}", name(database))).collect();
     missing.extend(witness::unavailable_name(observed).map(str::to_owned));
     let max_missing = usize::try_from((pods - 1) / 2 - 1).unwrap_or(0);
-    if has_running_primary(observed) && missing.len() > max_missing && !is_forced(database) { missing } else { Vec::new() }
+    if may_have_primary(observed) && missing.len() > max_missing && !is_forced(database) { missing } else { Vec::new() }
 }
 
-/// Whether a primary is running. A stalled primary counts, because it may recover. If no agent replies, the pods' role labels
+/// Whether a primary may be running. A stalled primary counts, because it may recover. If no agent replies, the pods' role labels
 /// decide, because the agents may be unreachable only for the controller.
-fn has_running_primary(observed: &ObservedState) -> bool {
-    observed.view.as_ref().map_or(observed.has_primary, |view| running_primary(view).is_some() || view.is_standby())
+fn may_have_primary(observed: &ObservedState) -> bool {
+    let may_run = |view: &View| running_primary(view).is_some() || view.is_primary_unknown() || view.is_standby();
+    observed.view.as_ref().map_or(observed.has_primary, may_run)
 }
 
 /// Why the next pod is not replaced yet. `None` once the partition includes it, because it may already be terminating.

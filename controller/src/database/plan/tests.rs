@@ -395,6 +395,28 @@ fn rollout_waits_while_another_member_lacks_data_unless_forced() {
 }
 
 #[test]
+fn rollout_waits_until_kubernetes_has_seen_the_new_template() {
+    let database = database(json!({ "engine": "postgres" }));
+    let mut observed = healthy_state(&database);
+    let hash = spec_hash(&database, &observed);
+    let partitions = [1, 2].map(|seen| {
+        let status = json!({ "replicas": 3, "observedGeneration": seen, "updateRevision": "a" });
+        let set = serde_json::from_value(json!({ "metadata": { "generation": 2 }, "status": status })).unwrap();
+        observed.set = Some(ObservedStatefulSet { made_of: hash.clone(), partition: 3, ..ObservedStatefulSet::of(&set) });
+        rollout::partition(&database, &observed, &hash, NOW)
+    });
+    assert_eq!(partitions, [3, 0]);
+}
+
+#[test]
+fn rollout_waits_while_the_primary_is_unknown() {
+    let database = database(json!({ "engine": "postgres" }));
+    let mut observed = healthy_state(&database);
+    observed.view.as_mut().unwrap().members[0].state = "unknown".to_owned();
+    assert_eq!(rollout::partition(&database, &observed, "changed", NOW), 3);
+}
+
+#[test]
 fn database_with_a_ready_primary_pod_is_not_down_when_agents_are_unreachable() {
     let mut database = database(json!({ "engine": "postgres" }));
     let isolated = ObservedState { view: None, renewed: [].into(), has_primary: true, ..healthy_state(&database) };
