@@ -3,7 +3,8 @@
 //! `/primary` returns 200 only while the database reports that it is writable *and* the member holds a lease of the newest epoch.
 //! A replica's checks follow its [`Health`].
 
-use regent_core::health::Health;
+use regent_core::Reason;
+use regent_core::health::{Answer, Health};
 use regent_core::message::{Role, ServerStatus};
 use regent_core::state::{Phase, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
@@ -27,7 +28,7 @@ pub(crate) enum Check {
     ReadOnlySync,
     /// Patroni's standby leader. It always fails, because Regent has no such role.
     StandbyLeader,
-    /// The database server responds.
+    /// The database server responds, and is not a replica that keeps crashing.
     Health,
     /// The agent makes progress.
     Liveness,
@@ -96,7 +97,7 @@ impl Check {
             Self::Async => replica && !in_sync,
             Self::ReadOnlySync => primary || (is_wanted && health.readable.is_yes() && in_sync),
             Self::StandbyLeader => false,
-            Self::Health => member.server == ServerStatus::Running,
+            Self::Health => member.server == ServerStatus::Running && health.readable != Answer::No(Reason::ServerCrashing),
             Self::Liveness => alive,
         })
     }

@@ -54,6 +54,8 @@ pub struct Health {
 
 /// The answers that follow from a running replica's own report.
 struct Replication {
+    /// A server that keeps crashing looks fine between two crashes, so nothing that it reports then counts.
+    stays_up: Answer,
     streaming: Answer,
     applying: Answer,
     has_all_data: Answer,
@@ -61,13 +63,16 @@ struct Replication {
 
 impl Replication {
     fn of(problems: Reasons, is_connected: bool, is_current_epoch: bool) -> Self {
-        let streaming = Answer::unless(problems.has(Reason::ReplicaDisconnected) || !is_connected, Reason::ReplicaDisconnected);
-        let applying = Answer::unless(problems.has(Reason::ApplierStopped), Reason::ApplierStopped);
+        let without = |reason| Answer::unless(problems.has(reason), reason);
+        let stays_up = without(Reason::ServerCrashing);
+        let streaming =
+            stays_up.and(without(Reason::ReplicaDisconnected)).and(Answer::unless(!is_connected, Reason::ReplicaDisconnected));
+        let applying = stays_up.and(without(Reason::ApplierStopped));
         let has_all_data = applying
             .and(streaming)
-            .and(Answer::unless(problems.has(Reason::RecloneNeeded), Reason::RecloneNeeded))
+            .and(without(Reason::RecloneNeeded))
             .and(Answer::unless(!is_current_epoch, Reason::NotReplicating));
-        Self { streaming, applying, has_all_data }
+        Self { stays_up, streaming, applying, has_all_data }
     }
 }
 
@@ -125,7 +130,7 @@ impl Health {
     fn of_replica(member: &MemberView, cluster: &ClusterView, problems: Reasons) -> Self {
         // An older agent does not publish the receiver, so its replica counts as connected unless it says otherwise.
         let receiver = member.probes.get(RECEIVER_PROBE);
-        let Replication { streaming, applying, has_all_data } =
+        let Replication { stays_up, streaming, applying, has_all_data } =
             Replication::of(problems, receiver.is_none_or(|probe| probe.ok), member.epoch >= cluster.epoch);
         let is_trusted = match cluster.sync.mode {
             SyncMode::Sync => member.in_sync_set,
@@ -144,16 +149,17 @@ impl Health {
             None => Answer::Unknown,
         };
         let is_behind = problems.has(Reason::ApplierStopped) && member.lag_ms.is_some_and(|ms| ms > STOPPED_APPLIER_LAG_MS);
-        let readable = Answer::unless(is_behind, Reason::ApplierStopped)
+        let readable = stays_up
+            .and(Answer::unless(is_behind, Reason::ApplierStopped))
             .and(Answer::unless(member.draining, Reason::NotReady))
             .and(has_all_writes);
         Self { reachable: Answer::Yes, streaming, applying, has_all_data, promotable, readable, age_ms: member.age_ms }
     }
 
-    /// Whether it is a running replica that falls further behind with every write.
+    /// Whether it is a running replica that falls further behind with every write, or with every crash.
     #[must_use]
     pub fn is_stale(&self) -> bool {
-        matches!(self.readable, Answer::No(Reason::ApplierStopped | Reason::ReplicaDisconnected))
+        matches!(self.readable, Answer::No(Reason::ApplierStopped | Reason::ReplicaDisconnected | Reason::ServerCrashing))
     }
 
     /// The answers, by their names in JSON and in metrics.
@@ -271,7 +277,7 @@ mod tests {
             (replica(true, Some(Reason::ApplierStopped)), "reachable streaming readable"),
             (MemberView { lag_ms: Some(6000), ..replica(true, Some(Reason::ApplierStopped)) }, "reachable streaming"),
             (replica(true, Some(Reason::RecloneNeeded)), "reachable streaming applying readable"),
-            (replica(true, Some(Reason::ServerCrashing)), "reachable streaming applying has_all_data readable"),
+            (replica(true, Some(Reason::ServerCrashing)), "reachable"),
             (MemberView { in_sync_set: false, ..replica(true, None) }, "reachable streaming applying has_all_data readable"),
             (MemberView { server: ServerStatus::Stopped, ..replica(true, None) }, "reachable"),
             (MemberView { role: Role::Primary, ..replica(false, None) }, "reachable has_all_data readable"),

@@ -112,6 +112,18 @@ async fn primary_needs_a_writable_server_and_a_lease_of_the_newest_epoch() {
 }
 
 #[tokio::test]
+async fn replica_that_keeps_crashing_fails_its_checks_between_crashes() {
+    let fake = FakeAgent::new().for_member(2);
+    let api = start(&fake, options());
+    for (why_not, expected) in [("", 200), ("any words [ServerCrashing]", 503)] {
+        fake.with_own_view(|me| me.why_not = why_not.to_owned());
+        for path in ["/replica", "/read-only", "/sync", "/readiness", "/health"] {
+            assert_eq!(status(api.address(), path).await, expected, "{why_not} {path}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn lag_limit_accepts_bytes_transactions_or_time_and_fails_unknown_lag() {
     let fake = FakeAgent::new().for_member(2);
     let api = start(&fake, options());

@@ -196,9 +196,8 @@ impl Coordinator {
             let any_replica = matches!(self.state.sync.mode, SyncMode::Async | SyncMode::Outside);
             let counts = any_replica || self.state.sync.members.contains(&id);
             let last = self.fresh(now, id)?;
-            let is_healthy = last.is_current_replica(primary.epoch) && !last.has_problem(Reason::ServerCrashing);
             let stays = !self.state.retiring.contains(&id) && !last.report.leaving;
-            let is_ready = !info.witness && stays && !info.tags.nofailover && counts && is_healthy;
+            let is_ready = !info.witness && stays && !info.tags.nofailover && counts && last.is_current_replica(primary.epoch);
             (is_ready && last.report.epoch == primary.epoch && self.address_problem(id).is_none()).then_some(id)
         };
         let lags = |id: MemberId| self.reports.get(&id).is_some_and(|last| last.late);
@@ -218,9 +217,8 @@ impl Coordinator {
             }
             None => {
                 let good = |id: MemberId| id != primary.member && eligible(id).is_some() && !lags(id) && !has_bad_rows(id);
-                let refusal = || {
-                    crate::Reason::NoCandidate.tag("no healthy replica of the sync set is caught up and eligible for promotion")
-                };
+                let refusal =
+                    || Reason::NoCandidate.tag("no healthy replica of the sync set is caught up and eligible for promotion");
                 (!self.state.databases().any(|(id, _)| good(id))).then(refusal)
             }
             Some(_) => None,
