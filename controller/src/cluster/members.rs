@@ -245,11 +245,6 @@ impl View {
         self.primary().filter(|primary| [RUNNING, SILENT_PRIMARY].contains(&&*primary.state) && !self.is_standby())
     }
 
-    /// Whether the agent that was asked has no report of the primary.
-    pub(crate) fn is_primary_unknown(&self) -> bool {
-        self.primary().is_some_and(|primary| primary.state == "unknown")
-    }
-
     pub(crate) fn is_standby(&self) -> bool {
         self.primary.is_some_and(|id| regent_core::MemberId(id).is_source())
     }

@@ -8,7 +8,7 @@ use regent_core::retry;
 use super::kind::{Database, Engine, Upgrade};
 use super::maintenance_window::MaintenanceWindow;
 use super::observed::ObservedState;
-use super::plan::{ConditionResult, Step, name, running_primary, synced_pods};
+use super::plan::{ConditionResult, Step, name, synced_pods};
 use super::upgrade::postgres;
 use super::{scale, serving, template, upgrade, witness};
 use crate::cluster::members::View;
@@ -191,8 +191,8 @@ pub(super) fn is_pod_synced(database: &Database, observed: &ObservedState, ordin
     observed.view.as_ref().is_some_and(|view| synced_pods(view).any(|copy| copy == pod))
 }
 
-/// The pods that must catch up before pod `ordinal` can be stopped without stopping writes. The controller checks this itself,
-/// because StatefulSet rollouts ignore disruption budgets.
+/// The pods that must catch up before pod `ordinal` can be stopped without stopping writes or a failover. The controller
+/// checks this itself, because StatefulSet rollouts ignore disruption budgets.
 fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) -> Vec<String> {
     // Older servers cannot replicate from a newer primary, so during an upgrade an unsynced pod is always replaceable.
     let has_old_image = observed.set.as_ref().is_some_and(|set| set.older.is_some());
@@ -207,14 +207,9 @@ fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) ->
     let mut missing: Vec<String> = missing.map(|other| format!("{}-{other}", name(database))).collect();
     missing.extend(witness::unavailable_name(observed).map(str::to_owned));
     let max_missing = usize::try_from((pods - 1) / 2 - 1).unwrap_or(0);
-    if may_have_primary(observed) && missing.len() > max_missing && !is_forced(database) { missing } else { Vec::new() }
-}
-
-/// Whether a primary may be running. A stalled primary counts, because it may recover. If no agent replies, the pods' role labels
-/// decide, because the agents may be unreachable only for the controller.
-fn may_have_primary(observed: &ObservedState) -> bool {
-    let may_run = |view: &View| running_primary(view).is_some() || view.is_primary_unknown() || view.is_standby();
-    observed.view.as_ref().map_or(observed.has_primary, may_run)
+    // The agents may be unreachable only for the controller, so the pods' role labels count too.
+    let is_running = observed.view.is_some() || observed.has_primary;
+    if is_running && missing.len() > max_missing && !is_forced(database) { missing } else { Vec::new() }
 }
 
 /// Why the next pod is not replaced yet. `None` once the partition includes it, because it may already be terminating.

@@ -409,11 +409,13 @@ fn rollout_waits_until_kubernetes_has_seen_the_new_template() {
 }
 
 #[test]
-fn rollout_waits_while_the_primary_is_unknown() {
+fn rollout_stops_no_replica_during_a_failover() {
     let database = database(json!({ "engine": "postgres" }));
     let mut observed = healthy_state(&database);
-    observed.view.as_mut().unwrap().members[0].state = "unknown".to_owned();
-    assert_eq!(rollout::partition(&database, &observed, "changed", NOW), 3);
+    for state in ["unknown", "crashed", "stopped"] {
+        observed.view.as_mut().unwrap().members[0].state = state.to_owned();
+        assert_eq!(rollout::partition(&database, &observed, "changed", NOW), 3, "{state}");
+    }
 }
 
 #[test]
