@@ -81,7 +81,7 @@ pub(super) fn postponed_status(
     let wait = stored_wait(database, &request).filter(|_| !regent_core::Reasons::parse(blocker).has(Reason::Preparing));
     let since = wait.and_then(|wait| wait.since.parse().ok()).unwrap_or(now);
     let waiting = Some(SwitchoverWait { primary, since: since.to_string(), blocker: blocker.to_owned() });
-    Switchover { asked: request, says: format!("waiting, writes continue: {blocker}"), waiting, from: None }
+    Switchover { asked: request, says: format!("waiting: {blocker}"), waiting, from: None }
 }
 
 fn stored_wait<'a>(database: &'a Database, request: &str) -> Option<&'a SwitchoverWait> {

@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use regent_client::{Reply, StatusCode};
+use regent_core::message::ServerStatus;
 use regent_core::view::{ClusterView, MemberView};
 use serde::de::DeserializeOwned;
 
@@ -84,7 +85,11 @@ async fn query_agent(client: &Client, address: &str, cluster: Fact<Reply>) -> Ag
 
 /// The ports that `member` should listen on, apart from its API.
 fn ports(facts: &Facts, member: &MemberView) -> Vec<Port> {
-    let mut ports = vec![("peer", member.peer_address.clone()), ("database", member.database_address.clone())];
+    let mut ports = vec![("peer", member.peer_address.clone())];
+    // The check `members` reports a server that does not run.
+    if !matches!(member.server, ServerStatus::Stopped | ServerStatus::Starting | ServerStatus::Recloning) {
+        ports.push(("database", member.database_address.clone()));
+    }
     if let (Ok(router), Some((host, _))) = (facts.get(member, |agent| &agent.router), member.api_address.rsplit_once(':')) {
         ports.extend(router.read_write_port.map(|port| ("read-write", format!("{host}:{port}"))));
         let shared = router

@@ -32,7 +32,7 @@ pub(super) fn check_drift(facts: &Facts, _: &ClusterView) -> Verdicts {
         _ => Some(warning(drift.text(), "Set it for all members with `regentctl config set parameters.NAME=VALUE`.")),
     };
     Ok(if report.drift.is_empty() {
-        vec![ok("all servers run the configured values")]
+        vec![ok("all servers run the configured values, to within 1 %")]
     } else {
         report.drift.iter().filter_map(verdict).collect()
     })
