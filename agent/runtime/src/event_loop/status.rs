@@ -252,7 +252,7 @@ impl Runtime {
         self.status_published_at = Some(now);
         // Omit the server's certificates, which only other agents need.
         let member = MemberView { server_tls: None, ..self.member_view(now) };
-        self.shared.watch_applier(&member);
+        self.shared.watch_incidents(&member);
         let cluster = self.brief_view(now);
         self.routing.observe_health(now, &cluster);
         let raft = self.shared.consensus().metrics();
@@ -315,8 +315,9 @@ fn is_writable(id: MemberId, role: Role, report: &Report, state: &ClusterState) 
 }
 
 /// How long a failover to this member would wait for it to apply its backlog. `None` if it is not a candidate for promotion.
-fn candidate_apply_ms(id: MemberId, report: &Report, state: &ClusterState) -> Option<u64> {
-    report.apply_ms.filter(|_| state.is_candidate(id) && matches!(report.role, Role::Replica | Role::Frozen))
+fn candidate_apply_ms(id: MemberId, report: &Report, problems: Reasons, state: &ClusterState) -> Option<u64> {
+    let can_apply = !problems.has_any(&[Reason::ApplierStopped, Reason::RecloneNeeded]);
+    report.apply_ms.filter(|_| can_apply && state.is_candidate(id) && matches!(report.role, Role::Replica | Role::Frozen))
 }
 
 fn backlog_warning(apply_ms: u64, state: &ClusterState) -> Option<String> {
@@ -331,9 +332,9 @@ fn backlog_warning(apply_ms: u64, state: &ClusterState) -> Option<String> {
 }
 
 /// Problems that an operator should fix although the member works.
-fn warnings(id: MemberId, report: &Report, state: &ClusterState) -> Vec<String> {
+fn warnings(id: MemberId, report: &Report, problems: Reasons, state: &ClusterState) -> Vec<String> {
     let mut messages = report.warnings.clone();
-    messages.extend(candidate_apply_ms(id, report, state).and_then(|ms| backlog_warning(ms, state)));
+    messages.extend(candidate_apply_ms(id, report, problems, state).and_then(|ms| backlog_warning(ms, state)));
     // Skip the version check for a migration's source server, which is no member and may run an unsupported older version.
     if let Some(engine) = state.engine().filter(|_| !id.is_source()) {
         messages.extend(Some(versions::check_version(engine, &report.version).message).filter(|message| !message.is_empty()));
@@ -361,7 +362,6 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
     let primary = state.primary.as_ref().is_some_and(|primary| primary.member == id);
     let lag = report.position.as_ref().zip(primary_pos).filter(|_| !primary).and_then(|(own, primary)| own.missing_from(primary));
     let problems = report.problems();
-    let can_apply = !problems.has_any(&[Reason::ApplierStopped, Reason::RecloneNeeded]);
     MemberView {
         id,
         name: info.map(|info| info.name.clone()).unwrap_or_default(),
@@ -377,9 +377,7 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
         life: report.life,
         lag,
         lag_ms: report.lag_ms.filter(|_| !primary).map(|ms| ms.max(unheard_ms(report, problems, lag))),
-        estimated_failover_ms: candidate_apply_ms(id, report, state)
-            .filter(|_| can_apply)
-            .map(|ms| ms.saturating_add(BASE_FAILOVER_MS)),
+        estimated_failover_ms: candidate_apply_ms(id, report, problems, state).map(|ms| ms.saturating_add(BASE_FAILOVER_MS)),
         lease_ms: None,
         writable: is_writable(id, report.role, report, state),
         says_writable: false,
@@ -391,7 +389,7 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
         leader: false,
         age_ms: None,
         why_not: unhealthy_reason(report, problems),
-        warnings: warnings(id, report, state),
+        warnings: warnings(id, report, problems, state),
         version: report.version.clone(),
         builds: report.builds.clone(),
         reclone_progress: None,
@@ -453,8 +451,9 @@ mod tests {
 
     #[test]
     fn only_a_large_clock_skew_causes_a_warning() {
-        let warnings_at =
-            |clock_ahead_ms| warnings(MemberId(2), &Report { clock_ahead_ms, ..Report::default() }, &ClusterState::default());
+        let warnings_at = |clock_ahead_ms| {
+            warnings(MemberId(2), &Report { clock_ahead_ms, ..Report::default() }, Reasons::default(), &ClusterState::default())
+        };
         assert_eq!(warnings_at(100), [""; 0]);
         assert!(warnings_at(-300_000).iter().any(|text| text.contains("m2 is 300 s behind")));
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use regent_core::message::{Report, ServerStatus};
+use regent_core::message::{Report, Role, ServerStatus};
 use regent_core::view::MemberView;
 use regent_core::{Clocks, Reason};
 use regent_node::clock;
@@ -79,7 +79,11 @@ impl Shared {
     }
 
     /// Call it with each new status of this member.
-    pub(crate) fn watch_applier(&self, own: &MemberView) {
+    pub(crate) fn watch_incidents(&self, own: &MemberView) {
+        if own.role == Role::Primary {
+            // A promotion cancels the request.
+            self.incidents.take_reclone_request();
+        }
         let (problems, was_stopped) = (own.problems(), &self.incidents.is_applier_stopped);
         if problems.has(Reason::ApplierStopped) {
             if !was_stopped.swap(true, Ordering::Relaxed) {
@@ -143,7 +147,7 @@ impl Incidents {
         self.changed.notify_one();
     }
 
-    /// Call it once after each reclone.
+    /// Whether an operator has asked for the reclone that has just ended.
     pub(crate) fn take_reclone_request(&self) -> bool {
         self.is_reclone_requested.swap(false, Ordering::Relaxed)
     }
