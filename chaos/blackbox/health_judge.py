@@ -90,7 +90,7 @@ class Judge:
         for earlier in self.latest.get(surface, (0, []))[1]:
             # Green that comes and goes during a fault counts from the start of the fault.
             if earlier.claim.is_green and _key(earlier.claim) not in since and self._is_wrong(earlier.claim, end):
-                self._record(earlier.claim, earlier.at, self.began)
+                self._record(earlier.claim._replace(words=f"now and then: {earlier.claim.words}"), earlier.at, self.began)
         self.latest[surface] = (start, [self._record(claim, start, since[_key(claim)]) for claim in wrong])
         self._made_since[surface] = since
 

@@ -63,13 +63,12 @@ def test_replicas_are_recloned_after_unforeseen_applier_errors_and_remember_them
 def test_oom_kills_count_as_crashes(cluster):
     primary = cluster.wait_healthy()
     replica = next(host for host in cluster.hosts if host != primary)
-    for _ in range(3):
-        wait_for("a running server", lambda: member(cluster, replica)["server"] == "running")
+    for kills in (1, 2, 3):
+        wait_for("a running server", lambda: cluster.client(replica).sql("SELECT 1"))
         with replica.server_without_memory():
             wait_for("the kill", lambda: error_of(lambda: cluster.client(replica).sql("SELECT length(repeat(uuid(), 400000))")))
-            wait_for("its report", lambda: member(cluster, replica)["server"] != "running", pause=0.05)
+            wait_for("its report", lambda kills=kills: cluster.ctl("audit").count("probably for lack of memory") == kills)
     wait_for("the count", lambda: "the server crashed 3 times in 10 minutes [ServerCrashing]" in cluster.ctl("list"), 30)
-    assert "signal 9, probably for lack of memory" in cluster.ctl("audit")
 
 
 def test_table_is_checked_soon_after_ddl_has_rebuilt_it(cluster):
