@@ -145,4 +145,4 @@ networkPolicy:
 
 test:
   # -- Image of Regent, for `helm test`.
-  image: regent:0.12.1
+  image: regent:0.12.2
