@@ -212,8 +212,21 @@ pub fn parse_size(value: &str) -> Option<i128> {
 /// Whether the `running` value is another number than `wanted`. Rounding to a block size does not count, and neither do zero and
 /// negative values, which often let the server choose.
 #[must_use]
-pub fn is_adjusted(wanted: i128, running: &str) -> bool {
-    wanted > 0 && running.parse::<u64>().is_ok_and(|running| (i128::from(running) - wanted).abs() * 100 > wanted)
+pub fn is_adjusted(wanted: &str, running: &str) -> bool {
+    relative_difference(wanted, running) > 0.01
+}
+
+/// Like [`is_adjusted`], but rounding counts too.
+#[must_use]
+pub fn is_other_number(wanted: &str, running: &str) -> bool {
+    relative_difference(wanted, running) > 0.0
+}
+
+/// Zero unless both are numbers.
+fn relative_difference(wanted: &str, running: &str) -> f64 {
+    let number = |text: &str| parse_size(text).map(|size| size as f64).or_else(|| text.trim().parse().ok());
+    let wanted = number(wanted).filter(|wanted| *wanted > 0.0);
+    wanted.zip(number(running)).map_or(0.0, |(wanted, running)| (running - wanted).abs() / wanted)
 }
 
 #[cfg(test)]

@@ -101,7 +101,7 @@ async fn was_ignored(
     before: &RunningParameter,
     wanted: Option<&String>,
 ) -> Result<bool, SqlError> {
-    let Some(wanted) = wanted.and_then(|value| server_settings::parse_size(value)) else { return Ok(false) };
+    let Some(wanted) = wanted.filter(|value| server_settings::parse_size(value).is_some()) else { return Ok(false) };
     let row =
         session.row(call, &format!("SELECT @@warning_count AS warnings, @@GLOBAL.{name} AS value")).await?.unwrap_or_default();
     let is_unchanged = before.value.as_deref() == Some(row.text("value"));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use regent_core::EngineKind;
-use regent_core::server_settings::{is_adjusted, parse_size};
+use regent_core::server_settings::{is_adjusted, is_other_number};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -76,15 +76,14 @@ fn of_member(engine: EngineKind, version: u64, status: &Status, witness: bool) -
 /// The desired and the running number, if they differ by more than rounding.
 fn adjusted(engine: EngineKind, parameter: &Parameter) -> Option<(&str, &str)> {
     let (desired, running) = (parameter.desired.as_deref()?, other_number(engine, parameter)?);
-    is_adjusted(parse_size(desired)?, running).then_some((desired, running))
+    is_adjusted(desired, running).then_some((desired, running))
 }
 
 /// The running number, unless it is the desired one. MySQL and MariaDB clamp or round a number that PostgreSQL would refuse. Zero
 /// and negative values often let the server choose.
 pub(super) fn other_number(engine: EngineKind, parameter: &Parameter) -> Option<&str> {
-    let (desired, running) = (parse_size(parameter.desired.as_deref()?)?, parameter.running.as_deref()?);
-    let differs = desired > 0 && running.parse::<i128>().is_ok_and(|running| running != desired);
-    (engine != EngineKind::Postgres && !parameter.pending_restart && differs).then_some(running)
+    let (desired, running) = (parameter.desired.as_deref()?, parameter.running.as_deref()?);
+    (engine != EngineKind::Postgres && !parameter.pending_restart && is_other_number(desired, running)).then_some(running)
 }
 
 fn differences<'a>(table: &'a Table<'_>, members: &'a [&str]) -> impl Iterator<Item = String> + 'a {
@@ -114,6 +113,11 @@ mod tests {
             drift("256M", "67108864"),
             [(Kind::Adjusted, "size is set to 256M, but the server runs with 67108864".into())]
         );
+        assert_eq!(
+            drift("95.5", "90.000000"),
+            [(Kind::Adjusted, "size is set to 95.5, but the server runs with 90.000000".into())]
+        );
+        assert_eq!(drift("90", "90.000000"), []);
         assert_eq!([drift("1000000", "999424"), drift("1", "ON"), drift("-1", "151")], [[], [], []]);
     }
 

@@ -26,7 +26,7 @@ pub(super) fn check_drift(facts: &Facts, _: &ClusterView) -> Verdicts {
         }
         "adjusted" => Some(warning(
             drift.text(),
-            "Configure a value that the server can take, or raise the limit that caps it. With backups, Regent keeps binlogs for over an hour.",
+            "Configure a value that the server can take, or raise the limit that caps it. See docs/operate/database-parameters.md.",
         )),
         "persisted" => Some(warning(drift.text(), REMEDY_PERSISTED)),
         _ => Some(warning(drift.text(), "Set it for all members with `regentctl config set parameters.NAME=VALUE`.")),
