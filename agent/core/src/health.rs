@@ -54,8 +54,6 @@ pub struct Health {
 
 /// The answers that follow from a running replica's own report.
 struct Replication {
-    /// A server that keeps crashing looks fine between two crashes, so nothing that it reports then counts.
-    stays_up: Answer,
     streaming: Answer,
     applying: Answer,
     has_all_data: Answer,
@@ -63,16 +61,13 @@ struct Replication {
 
 impl Replication {
     fn of(problems: Reasons, is_connected: bool, is_current_epoch: bool) -> Self {
-        let without = |reason| Answer::unless(problems.has(reason), reason);
-        let stays_up = without(Reason::ServerCrashing);
-        let streaming =
-            stays_up.and(without(Reason::ReplicaDisconnected)).and(Answer::unless(!is_connected, Reason::ReplicaDisconnected));
-        let applying = stays_up.and(without(Reason::ApplierStopped));
+        let streaming = Answer::unless(problems.has(Reason::ReplicaDisconnected) || !is_connected, Reason::ReplicaDisconnected);
+        let applying = Answer::unless(problems.has(Reason::ApplierStopped), Reason::ApplierStopped);
         let has_all_data = applying
             .and(streaming)
-            .and(without(Reason::RecloneNeeded))
+            .and(Answer::unless(problems.has(Reason::RecloneNeeded), Reason::RecloneNeeded))
             .and(Answer::unless(!is_current_epoch, Reason::NotReplicating));
-        Self { stays_up, streaming, applying, has_all_data }
+        Self { streaming, applying, has_all_data }
     }
 }
 
@@ -80,6 +75,7 @@ impl Replication {
 pub(crate) fn is_current_replica(report: &Report, problems: Reasons, epoch: Epoch) -> bool {
     let is_connected = report.receiver.is_some_and(|receiver| receiver.connected);
     (report.server, report.role, report.wants_reclone) == (ServerStatus::Running, Role::Replica, false)
+        && !problems.has(Reason::ServerCrashing)
         && Replication::of(problems, is_connected, report.epoch >= epoch).has_all_data.is_yes()
 }
 
@@ -114,10 +110,15 @@ impl Health {
             (ServerStatus::Witness, _) => {
                 all(member.age_ms.map_or(Answer::Unknown, |_| Answer::Yes), Answer::No(Reason::NotReplicating))
             }
-            (ServerStatus::Running, Role::Replica) => Self::of_replica(member, cluster, problems),
             (ServerStatus::Running, Role::Primary) => {
                 Self { has_all_data: Answer::Yes, readable: Answer::Yes, ..all(Answer::Yes, Answer::No(Reason::NotReplicating)) }
             }
+            // It looks fine between two crashes, so nothing else that it reports counts.
+            (ServerStatus::Running, _) if problems.has(Reason::ServerCrashing) => {
+                all(Answer::Yes, Answer::No(Reason::ServerCrashing))
+            }
+            (ServerStatus::Running, Role::Replica) => Self::of_replica(member, cluster, problems),
+            (ServerStatus::Running, _) if problems.has(Reason::NotAdmitted) => all(Answer::Yes, Answer::No(Reason::NotAdmitted)),
             (ServerStatus::Recloning, _) => all(Answer::Yes, Answer::No(Reason::RecloneNeeded)),
             (ServerStatus::Running, _) if problems.has(Reason::RecloneNeeded) => {
                 all(Answer::Yes, Answer::No(Reason::RecloneNeeded))
@@ -130,7 +131,7 @@ impl Health {
     fn of_replica(member: &MemberView, cluster: &ClusterView, problems: Reasons) -> Self {
         // An older agent does not publish the receiver, so its replica counts as connected unless it says otherwise.
         let receiver = member.probes.get(RECEIVER_PROBE);
-        let Replication { stays_up, streaming, applying, has_all_data } =
+        let Replication { streaming, applying, has_all_data } =
             Replication::of(problems, receiver.is_none_or(|probe| probe.ok), member.epoch >= cluster.epoch);
         let is_trusted = match cluster.sync.mode {
             SyncMode::Sync => member.in_sync_set,
@@ -149,17 +150,20 @@ impl Health {
             None => Answer::Unknown,
         };
         let is_behind = problems.has(Reason::ApplierStopped) && member.lag_ms.is_some_and(|ms| ms > STOPPED_APPLIER_LAG_MS);
-        let readable = stays_up
-            .and(Answer::unless(is_behind, Reason::ApplierStopped))
+        let readable = Answer::unless(is_behind, Reason::ApplierStopped)
+            .and(Answer::unless(problems.has(Reason::NotAdmitted), Reason::NotAdmitted))
             .and(Answer::unless(member.draining, Reason::NotReady))
             .and(has_all_writes);
         Self { reachable: Answer::Yes, streaming, applying, has_all_data, promotable, readable, age_ms: member.age_ms }
     }
 
-    /// Whether it is a running replica that falls further behind with every write, or with every crash.
+    /// Whether it is a running replica that is of no use to readers: it falls ever further behind, keeps crashing or refuses them.
     #[must_use]
     pub fn is_stale(&self) -> bool {
-        matches!(self.readable, Answer::No(Reason::ApplierStopped | Reason::ReplicaDisconnected | Reason::ServerCrashing))
+        matches!(
+            self.readable,
+            Answer::No(Reason::ApplierStopped | Reason::ReplicaDisconnected | Reason::ServerCrashing | Reason::NotAdmitted)
+        )
     }
 
     /// The answers, by their names in JSON and in metrics.
@@ -278,6 +282,7 @@ mod tests {
             (MemberView { lag_ms: Some(6000), ..replica(true, Some(Reason::ApplierStopped)) }, "reachable streaming"),
             (replica(true, Some(Reason::RecloneNeeded)), "reachable streaming applying readable"),
             (replica(true, Some(Reason::ServerCrashing)), "reachable"),
+            (replica(true, Some(Reason::NotAdmitted)), "reachable streaming applying has_all_data"),
             (MemberView { in_sync_set: false, ..replica(true, None) }, "reachable streaming applying has_all_data readable"),
             (MemberView { server: ServerStatus::Stopped, ..replica(true, None) }, "reachable"),
             (MemberView { role: Role::Primary, ..replica(false, None) }, "reachable has_all_data readable"),
@@ -287,6 +292,12 @@ mod tests {
             let granted = health(&member).answers().into_iter().filter(|(_, answer)| answer.is_yes()).map(|(name, _)| name);
             assert_eq!(granted.collect::<Vec<_>>().join(" "), expected, "{member:?}");
         }
+    }
+
+    #[test]
+    fn failover_brings_no_readers_to_a_replica_that_crashes_or_refuses_them() {
+        let is_stale = |why_not| health(&MemberView { role: Role::Frozen, ..replica(false, why_not) }).is_stale();
+        assert_eq!([None, Some(Reason::ServerCrashing), Some(Reason::NotAdmitted)].map(is_stale), [false, true, true]);
     }
 
     #[test]

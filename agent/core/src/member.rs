@@ -150,6 +150,8 @@ pub struct Member {
     silent_primary: silent_primary::SilentPrimary,
     outage: outage::OutageClock,
     pub(crate) status: Option<(Clocks, ServerFacts)>,
+    /// Whether the server refuses clients. It outlasts `status`, which an operation clears.
+    is_closed: bool,
     /// The server's last reported version.
     pub(crate) server_version: String,
     /// When the server was last fully caught up with its primary, on the current replication connection.
@@ -276,6 +278,7 @@ impl Member {
             silent_primary: silent_primary::SilentPrimary::default(),
             outage: outage::OutageClock::default(),
             status: None,
+            is_closed: false,
             server_version: String::new(),
             caught_up_at: None,
             behind_since: None,

@@ -210,12 +210,14 @@ reasons! {
         "If it persists, remove the cause that the message names, such as a full disk.";
     RecloneNeeded: "A replica's data must be replaced, or are being replaced.",
         "Wait for the clone. It starts when a primary serves and the replica has left the sync set.";
-    ServerCrashing: "The server has crashed repeatedly, so other replicas are preferred for promotion.",
+    ServerCrashing: "The server has crashed repeatedly, so it gets no readers, and other replicas are preferred for promotion.",
         "Read the server's output in the supervisor log. `regentctl reclone` replaces damaged data.";
     ServerNotRunning: "The member's server is stopped, starting or does not answer.",
         "Wait for its start, or read the supervisor log.";
     NotReplicating: "The member is the primary or a witness, or does not follow the current primary yet.",
         "If a replica stays so, read why in `regentctl list`.";
+    NotAdmitted: "A replica that has restarted or was the primary refuses clients until it streams from the primary.",
+        "If it lasts, restore its connection to the primary.";
     NotInSyncSet: "No commit waits for this replica, so it may lack acknowledged writes.",
         "Wait until it has caught up.";
     NotACandidate: "The replica is tagged `nofailover`, is delayed, or is being removed.",

@@ -6,6 +6,7 @@
 
 use super::{Goal, Member};
 use crate::ids::EngineKind;
+use crate::message::Role;
 use crate::time::Clocks;
 
 impl Member {
@@ -34,6 +35,12 @@ impl Member {
     /// rejected login, but tries the next host after a read-only server.
     pub(super) fn refuses_logins(&self) -> bool {
         self.is_draining() && self.config.engine != EngineKind::Postgres
+    }
+
+    /// Whether it is a replica that refuses clients although it does not drain them.
+    #[must_use]
+    pub fn awaits_admission(&self) -> bool {
+        self.is_closed && matches!(self.role(), Role::Replica | Role::Frozen) && !self.is_draining()
     }
 
     /// Whether an interrupted demotion has left a PostgreSQL primary closed to clients.

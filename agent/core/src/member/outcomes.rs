@@ -89,6 +89,7 @@ impl Member {
                 }
             }
             (Op::Admit, OpOutcome::Done) => {
+                self.is_closed = false;
                 // Update the cached status now, or `Admit` would be repeated until the next status poll.
                 if let Some((_, facts)) = &mut self.status {
                     facts.open = true;

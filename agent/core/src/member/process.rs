@@ -87,6 +87,8 @@ impl Member {
     }
 
     pub(super) fn mark_running(&mut self, now: Clocks, mode: ServerMode) {
+        // Every server starts closed. One that was found running tells with its first status.
+        self.is_closed = mode != ServerMode::Found;
         self.server = Server::Up(mode);
         self.started_at = Some(now);
         self.health.reset();

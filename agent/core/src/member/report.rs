@@ -136,6 +136,9 @@ impl Member {
         }
         // The error that requires a reclone is already part of its reason.
         problems.extend(self.replication_problems(now).into_iter().filter(|error| self.reclone.reason.as_ref() != Some(error)));
+        if self.awaits_admission() {
+            problems.push(Reason::NotAdmitted.tag("it admits no clients yet"));
+        }
         problems.join("; ")
     }
 

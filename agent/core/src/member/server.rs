@@ -185,6 +185,7 @@ impl Member {
         self.record_caught_up(now, &facts);
         self.apply_time.observe(now, facts.backlog());
         self.check_synced(&facts);
+        self.is_closed = !facts.open;
         self.status = Some((now, facts));
         self.clear_recovered_loss();
     }

@@ -2,10 +2,10 @@
 
 use regent_core::member::{Input, Op, OpOutcome, Record, ServerFacts};
 use regent_core::message::{Receiver, RenewReply};
-use regent_core::{EngineKind, Epoch};
+use regent_core::{EngineKind, Epoch, Reason};
 
 use super::support::{
-    A, DRAIN_TIMEOUT, Harness, ballot, follow, op, promoted_primary, server_facts, serving_cluster, start_promotion,
+    A, DRAIN_TIMEOUT, Harness, ballot, clock_at, follow, op, promoted_primary, server_facts, serving_cluster, start_promotion,
 };
 
 /// B's server has crashed as primary. A new agent finds it restarted, and has it follow A. Returns the next operation.
@@ -64,6 +64,21 @@ fn a_replica_keeps_its_readers_when_the_primary_changes() {
     let mut b = Harness::start(Record::default(), &serving_cluster());
     b.order(follow(ballot(4, 1), Epoch(3), A));
     assert!(!b.member.is_draining());
+}
+
+#[test]
+fn restarted_replica_reports_that_it_refuses_clients_until_it_admits_them() {
+    let refuses = |b: &Harness| b.member.report(clock_at(b.now)).problems().has(Reason::NotAdmitted);
+    let mut b = Harness::start(Record::default(), &serving_cluster());
+    let closed = ServerFacts { writable: false, open: false, ..server_facts(0) };
+    b.step(Input::Status(Box::new(closed.clone())));
+    let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("replication starts");
+    b.step(Input::OpDone { id, outcome: OpOutcome::Done });
+    assert!(refuses(&b));
+    let receiver = Some(Receiver { connected: true, silent_ms: 0, receives: false });
+    let (id, admit) = op(&b.step(Input::Status(Box::new(ServerFacts { receiver, ..closed })))).expect("it opens");
+    b.step(Input::OpDone { id, outcome: OpOutcome::Done });
+    assert_eq!((admit, refuses(&b)), (Op::Admit, false));
 }
 
 #[test]

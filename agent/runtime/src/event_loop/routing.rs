@@ -60,6 +60,8 @@ impl Routing {
     pub(super) fn observe_health(&mut self, now: Clocks, cluster: &ClusterView) {
         let from = |member: &MemberView| match Health::of(member, cluster) {
             health if health.is_stale() => Some(Deadline(now)),
+            // Its role may change before its health is next observed.
+            Health { readable: Answer::No(_), .. } if member.role == Role::Detached => Some(Deadline(now)),
             Health { reachable: Answer::No(_), .. } | Health { readable: Answer::No(Reason::ServerNotRunning), .. } => {
                 Some(self.unreadable_from.get(&member.id).copied().unwrap_or_else(|| now.deadline(READER_GRACE)))
             }
@@ -212,11 +214,7 @@ impl Runtime {
             return false;
         }
         if id == self.shared.me {
-            let was_routed =
-                || self.routing.last_route.as_ref().is_some_and(|route| route.replicas.contains(&self.config.database_address()));
-            return can_read(self.member.role())
-                && !self.member.is_draining()
-                && self.member.facts().map_or_else(was_routed, |facts| facts.open);
+            return can_read(self.member.role()) && !self.member.is_draining() && !self.member.awaits_admission();
         }
         match (&self.coordinator, &self.leader_view) {
             (Some((_, coordinator)), _) => {
