@@ -140,9 +140,10 @@ impl Health {
         };
         // Views do not show tags such as `nofailover`, but only a candidate has a failover estimate.
         let is_excluded = receiver.is_some() && member.estimated_failover_ms.is_none();
+        // Rollouts wait for `NotInSyncSet`, so no lesser problem may hide it.
         let promotable = has_all_data
-            .and(Answer::unless(!member.why_not.is_empty(), member.main_problem().unwrap_or(Reason::NotReady)))
             .and(Answer::unless(!is_trusted, Reason::NotInSyncSet))
+            .and(Answer::unless(!member.why_not.is_empty(), member.main_problem().unwrap_or(Reason::NotReady)))
             .and(Answer::unless(is_excluded, Reason::NotACandidate));
         let has_all_writes = match member.lag {
             _ if !problems.has(Reason::ReplicaDisconnected) => Answer::Yes,
@@ -298,6 +299,12 @@ mod tests {
     fn failover_brings_no_readers_to_a_replica_that_crashes_or_refuses_them() {
         let is_stale = |why_not| health(&MemberView { role: Role::Frozen, ..replica(false, why_not) }).is_stale();
         assert_eq!([None, Some(Reason::ServerCrashing), Some(Reason::NotAdmitted)].map(is_stale), [false, true, true]);
+    }
+
+    #[test]
+    fn another_problem_does_not_hide_that_a_replica_is_outside_the_sync_set() {
+        let joining = MemberView { in_sync_set: false, ..replica(true, Some(Reason::NotAdmitted)) };
+        assert_eq!(health(&joining).promotable, Answer::No(Reason::NotInSyncSet));
     }
 
     #[test]

@@ -167,6 +167,7 @@ impl View {
                 health if reported.role != message::Role::Replica && health.reachable.is_yes() => continue,
                 _ if reported.role != message::Role::Replica => SILENT_PRIMARY,
                 health if !health.reachable.is_yes() => UNREACHABLE,
+                health if health.is_stale() => STALE,
                 // Commits have one copy until it is back in the sync set, so no other pod may be stopped yet.
                 health if health.has_all_data.is_yes() && health.promotable != Answer::No(Reason::NotInSyncSet) => STREAMING,
                 health if health.readable.known() != Some(false) => READABLE,
