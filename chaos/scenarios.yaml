@@ -112,7 +112,7 @@ rows:
   - name: transient/repair
     needs: [root]
     engines: [mysql, mariadb]
-    seconds: 300
+    seconds: 350
     run: chaos/transient/run.sh $ENGINE test_repair.py -s -k 'not no_replica_can_apply'
   - name: transient/unapplied
     needs: [root]

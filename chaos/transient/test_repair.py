@@ -202,6 +202,22 @@ def test_replica_with_a_corrupt_page_is_recloned(cluster):
     assert cluster.wait_healthy() == primary
 
 
+def test_replicas_trust_a_primary_that_has_just_been_recloned(cluster):
+    """MySQL generates a new certificate in each clone."""
+    for _ in range(2):
+        primary = cluster.wait_healthy()
+        replica = next(host for host in cluster.hosts if host != primary)
+        data = replica.volume / "data"
+        before = data.stat().st_ino
+        cluster.ctl("reclone", replica.name, "--force", "--yes")
+        wait_for("the clone", lambda data=data, before=before: data.stat().st_ino != before)
+        cluster.wait_healthy()
+        cluster.switch_over(replica)
+        assert cluster.wait_healthy() == replica
+        lines = (line for host in cluster.hosts for line in (host.home / "log").read_text().splitlines())
+        assert [line for line in lines if "SSL connection error" in line][:1] == []
+
+
 def test_lag_grows_while_the_applier_is_held_up(cluster):
     primary = cluster.wait_healthy()
     replica = next(host for host in cluster.hosts if host != primary)

@@ -165,6 +165,13 @@ pub(crate) async fn ensure_trust(shared: &Shared, engine: &dyn DatabaseEngine, m
     engine.replication_tls().write_anchors(shared.host()).await
 }
 
+/// Asks `member` for its certificate, which may be newer than the last poll. MySQL generates a new one in each clone.
+pub(crate) async fn refresh_peer(shared: &Shared, engine: &dyn DatabaseEngine, member: MemberId) {
+    if !member.is_source() {
+        poll_peer(shared, engine, member).await;
+    }
+}
+
 /// Whether the TLS requirement for members can be changed on this server. On MySQL and MariaDB it is part of the accounts, which
 /// only a primary can alter. The accounts of new members are created without it. On PostgreSQL it is in each server's own
 /// `pg_hba.conf`.
@@ -321,6 +328,9 @@ impl TlsManager {
                         tracing::debug!(%error, "The certificates of other members' servers are not in place yet");
                     }
                     self.enforce_tls().await;
+                } else {
+                    // The next server may have another certificate, which its peers need before it can be promoted.
+                    self.last_check = None;
                 }
                 self.update_warnings();
             }
@@ -351,7 +361,7 @@ impl TlsManager {
         state.databases().map(|(id, _)| id).filter(|id| *id != self.shared.me).collect()
     }
 
-    /// Checks the server's certificate at startup, periodically, and after operations, which may have restarted the server. The
+    /// Checks the certificate when the server starts, periodically, and after operations, which may hide a quick restart. The
     /// recheck is delayed, so that its TLS handshake does not slow a change of primary.
     async fn check_certificate(&mut self) {
         let operation_count = self.shared.operation_counter.load(Ordering::Relaxed);

@@ -51,7 +51,10 @@ impl Executor {
                 reported => self.verify_primary_position(primary, reported, local, &superseded).await.map(Some),
             }
         };
-        let trusted = replication_tls::ensure_trust(&self.shared, &*self.engine, primary);
+        let trusted = async {
+            superseded.run_until_cancelled(replication_tls::refresh_peer(&self.shared, &*self.engine, primary)).await;
+            replication_tls::ensure_trust(&self.shared, &*self.engine, primary).await
+        };
         let (primary_position, (host, by_ip), trusted) =
             tokio::join!(compared, host_for_replication(&self.shared, primary, host), trusted);
         let primary_position = primary_position?;

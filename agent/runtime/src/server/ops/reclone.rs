@@ -45,6 +45,7 @@ impl Executor {
             tracing::debug!(%error, "Cannot prepare the server for a clean shutdown; stopping it anyway");
         }
         self.stop().await?;
+        replication_tls::refresh_peer(&self.shared, &*self.engine, primary).await;
         replication_tls::ensure_trust(&self.shared, &*self.engine, primary).await?;
         let mut donor = Donor {
             member: primary,
