@@ -64,7 +64,7 @@ impl Executor {
             self.shared.record_rejoin("rewind");
             return Ok(());
         }
-        let before = self.shared.status();
+        let (before, is_of_other_lineage) = (self.shared.status(), self.has_different_lineage());
         let copied = match &external {
             Some(external) => external.copy(host, &self.database_members()).await?,
             None => false,
@@ -97,8 +97,9 @@ impl Executor {
         self.save_lineage(lineage).await?;
         crate::server::unapplied::record_clone(&self.shared, before.1.epoch).await;
         self.shared.record_reclone();
+        let is_planned = self.shared.incidents.is_reclone_planned(before.0.life, &self.shared.state()) || is_of_other_lineage;
         // The first clone of a new member has no cause.
-        if !self.shared.incidents.take_reclone_request() && before.0.problems().has(regent_core::Reason::RecloneNeeded) {
+        if !is_planned && before.0.problems().has(regent_core::Reason::RecloneNeeded) {
             self.shared.record_incident(crate::server::incidents::Incident::Reclone, &before.0.why_not);
         }
         tracing::info!("Replaced the data directory with the clone");
