@@ -5,6 +5,7 @@
 //! or a backup host it runs `regent backup` on schedule. It reports the backup status to the agent in `backup.json`.
 
 mod agent_requests;
+mod backup_attempt;
 mod backup_schedule;
 mod base_backups;
 mod disposals;
@@ -32,7 +33,7 @@ pub use base_backups::terminate;
 use jiff::{SignedDuration, Timestamp};
 use primary::PrimaryTasks;
 pub use process::ArchiverProcess;
-use regent_archive::{Agent, BackupHistory, JournalArchive, Repository, Sampler, fork};
+use regent_archive::{Agent, BackupHistory, JournalArchive, Repository, Sampler, Task, fork};
 use regent_core::backup::Drill;
 use regent_core::message::Role;
 use regent_core::state::Phase;
@@ -271,6 +272,7 @@ impl Archiver {
     async fn run(mut self, signals: &mut StopSignals, orphaned: impl Fn() -> bool) -> anyhow::Result<StopCause> {
         tracing::info!(store = self.store.url(), "Archiving the WAL or binlog whenever this member is primary");
         let mut cause = StopCause::Shutdown;
+        self.backups.resume(&mut self.status);
         let _restores = restores::RestoreWorker::start(&self.config_source, self.config.exchange());
         let journal = JournalArchive::open(&self.store, &self.config.cluster);
         let journal = tokio::task::spawn_local(crate::journal::keep_archiving(journal, self.config.exchange().to_owned()));
@@ -398,7 +400,8 @@ impl Archiver {
     /// for example because it was killed.
     async fn record_unreported_failures(&mut self, view: &ClusterView) {
         let history = BackupHistory::open(&self.store, &view.name, &self.history_id(view));
-        for (task, reason) in [self.backups.dumps.reap(), self.backups.scrubs.reap()].into_iter().flatten() {
+        let backup = self.backups.unrecorded_failure.take().map(|reason| (Task::Backup, reason));
+        for (task, reason) in [backup, self.backups.dumps.reap(), self.backups.scrubs.reap()].into_iter().flatten() {
             crate::backup::report::record_outcome(&history, task, &self.config, Some(&anyhow::Error::msg(reason))).await;
         }
         let Some(failed) = self.backups.drills.reap() else { return };

@@ -51,9 +51,14 @@ impl BackupSchedule {
         if succeeded {
             *self = Self { succeeded_at: now, ineffective_backups: self.ineffective_backups + 1, ..Self::default() };
         } else {
-            self.retry_at = now + (RETRY_MIN * 2_i32.pow(self.failures.min(7))).min(RETRY_MAX);
-            self.failures += 1;
+            self.back_off(self.failures + 1, now);
         }
+    }
+
+    /// Delays the next attempt after `failures` in a row.
+    pub(super) fn back_off(&mut self, failures: u32, now: Timestamp) {
+        self.retry_at = now + (RETRY_MIN * 2_i32.pow(failures.saturating_sub(1).min(7))).min(RETRY_MAX);
+        self.failures = failures;
     }
 
     pub(super) fn is_backing_off(&self, now: Timestamp) -> bool {

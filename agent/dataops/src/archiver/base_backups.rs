@@ -14,9 +14,11 @@ use regent_core::view::ClusterView;
 use regent_node::config::source::ConfigSource;
 use regent_node::config::{Backup, Config};
 use regent_node::state::backup_status;
+use regent_sys::file::create_shared;
 use regent_sys::fs;
 use tokio::time::Instant;
 
+use super::backup_attempt::BackupAttempt;
 use super::backup_schedule::BackupSchedule;
 use super::drill_schedule::DrillSchedule;
 use super::drills::Drills;
@@ -44,9 +46,11 @@ pub(super) struct BaseBackups {
     polled_at: Option<Instant>,
     /// The last time that a healthy replica was available to take backups.
     replica_available_at: Instant,
-    /// The running backup's process, progress monitor and start time.
-    running: Option<(Child, HeartbeatMonitor, Timestamp)>,
+    /// The running backup's process, progress monitor and record.
+    running: Option<(Child, HeartbeatMonitor, BackupAttempt)>,
     attempts: BackupSchedule,
+    /// Why a backup failed that was killed before it could record that in the repository.
+    pub(super) unrecorded_failure: Option<String>,
     pub(super) drills: Drills,
     pub(super) dumps: PeriodicTask,
     pub(super) scrubs: PeriodicTask,
@@ -70,9 +74,33 @@ impl BaseBackups {
             replica_available_at: Instant::now(),
             running: None,
             attempts: BackupSchedule::default(),
+            unrecorded_failure: None,
             dumps: PeriodicTask::new(Task::Dump, backup, source.to_args()),
             scrubs: PeriodicTask::new(Task::Scrub, backup, source.to_args()),
             drills: Drills::new(drills, backup, source.to_args(), config.exchange().to_owned()),
+        }
+    }
+
+    /// Repeats a requested backup that the last archiver process did not finish. A scheduled one is still due anyway.
+    pub(super) fn resume(&mut self, status: &mut StatusWriter) {
+        let Some(attempt) = BackupAttempt::read(&self.shared_dir) else { return };
+        if attempt.failures() == 0 {
+            return self.repeat_request(attempt);
+        }
+        self.attempts.back_off(attempt.failures(), Timestamp::now());
+        if !attempt.is_reported {
+            let reason = format!("`regent archive` was killed in each of {} attempts: give it more memory", attempt.number);
+            status.backup_ended(attempt.started, Some(format!("the last backup failed: {reason}")));
+            self.unrecorded_failure = Some(reason);
+            BackupAttempt { is_reported: true, ..attempt }.write(&self.shared_dir);
+        }
+    }
+
+    fn repeat_request(&self, attempt: BackupAttempt) {
+        if attempt.is_requested
+            && let Err(error) = create_shared(&self.request_file)
+        {
+            tracing::error!(%error, "Cannot repeat the requested backup");
         }
     }
 
@@ -87,7 +115,8 @@ impl BaseBackups {
 
     /// Forgets earlier backup and dump attempts. Call this when the backup history changes, as after a restore.
     pub(super) fn reset(&mut self) {
-        self.attempts = BackupSchedule::default();
+        (self.attempts, self.unrecorded_failure) = (BackupSchedule::default(), None);
+        BackupAttempt::end(&self.shared_dir);
         self.dumps.reset();
     }
 
@@ -139,23 +168,27 @@ impl BaseBackups {
     }
 
     fn start(&mut self, asked: bool, status: &mut StatusWriter) {
+        let attempt = BackupAttempt::begin(&self.shared_dir, asked, Timestamp::now());
         let _removed = fs::remove_file(&self.request_file);
         let _manual_run_failure = report::take_failure(&self.shared_dir);
         let binary = regent_node::own_binary::path();
         match Command::new(binary).arg("backup").args(&self.config_args).spawn() {
             Ok(child) => {
                 tracing::info!(asked, "Starting a base backup");
-                self.running = Some((child, HeartbeatMonitor::of(&self.shared_dir), Timestamp::now()));
+                self.running = Some((child, HeartbeatMonitor::of(&self.shared_dir), attempt));
                 self.attempts.record_start();
                 status.set_activity("taking a base backup");
             }
-            Err(error) => status.backup_ended(Timestamp::now(), Some(format!("cannot start `regent backup`: {error}"))),
+            Err(error) => {
+                BackupAttempt::end(&self.shared_dir);
+                status.backup_ended(attempt.started, Some(format!("cannot start `regent backup`: {error}")));
+            }
         }
     }
 
     fn reap(&mut self, status: &mut StatusWriter) {
-        let Some((child, heartbeat, started)) = &mut self.running else { return };
-        let started = *started;
+        let Some((child, heartbeat, attempt)) = &mut self.running else { return };
+        let started = attempt.started;
         let failure = match child.try_wait() {
             Ok(None) if heartbeat.stalled_for() < STALL_TIMEOUT => return,
             Ok(None) => {
@@ -164,12 +197,16 @@ impl BaseBackups {
             }
             Ok(Some(exit)) if exit.success() => None,
             Ok(Some(exit)) => {
-                let reason = report::take_failure(&self.shared_dir).unwrap_or_else(|| exit.to_string());
+                let reason = report::take_failure(&self.shared_dir).unwrap_or_else(|| {
+                    self.unrecorded_failure = self.attempts.is_running().then(|| exit.to_string());
+                    exit.to_string()
+                });
                 Some(format!("the last backup failed: {reason}"))
             }
             Err(error) => Some(error.to_string()),
         };
         self.running = None;
+        BackupAttempt::end(&self.shared_dir);
         status.set_activity("");
         status.add_requests(report::take_requests(&self.request_file));
         let is_current = self.attempts.is_running();
@@ -178,9 +215,12 @@ impl BaseBackups {
     }
 
     pub(super) fn stop(&mut self) {
-        if let Some((mut child, ..)) = self.running.take() {
+        if let Some((mut child, _, attempt)) = self.running.take() {
             terminate(&child);
-            let _ended = child.wait();
+            if !child.wait().is_ok_and(|exit| exit.success()) {
+                self.repeat_request(attempt);
+            }
+            BackupAttempt::end(&self.shared_dir);
         }
     }
 }

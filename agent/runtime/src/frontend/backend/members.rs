@@ -114,7 +114,12 @@ impl AgentBackend {
             return Err(ActError::Conflict(status.doing));
         }
         let path = self.shared.exchange_dir.join(backup_status::REQUEST_FILE);
-        create_shared(&path).map_err(|error| ActError::Conflict(format!("cannot write {}: {error}", path.display())))?;
+        // An accepted request must survive a power failure.
+        let write = move || {
+            let written = create_shared(&path).and_then(|file| file.sync_all());
+            written.map_err(|error| format!("cannot write {}: {error}", path.display()))
+        };
+        tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(error.to_string())).map_err(ActError::Conflict)?;
         Ok(json!({ "result": "backup started: GET /backups shows when it is complete" }))
     }
 

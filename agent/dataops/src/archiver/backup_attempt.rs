@@ -1,0 +1,71 @@
+//! The record of a running base backup. It outlives an archiver that is killed, as by the OOM killer or a power failure.
+
+use std::path::Path;
+
+use jiff::Timestamp;
+use regent_sys::file::write_private;
+use regent_sys::fs;
+use serde::{Deserialize, Serialize};
+
+const FILE: &str = "backup-attempt.json";
+/// This many attempts are repeated at once. A backup that ran out of memory so often will do it again.
+const QUICK_ATTEMPTS: u32 = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct BackupAttempt {
+    /// A user has asked for this backup.
+    pub(super) is_requested: bool,
+    pub(super) started: Timestamp,
+    /// Counts this attempt and the interrupted ones just before it.
+    pub(super) number: u32,
+    /// Its failure is known. Reporting it again would outdate a backup that another member has taken since.
+    pub(super) is_reported: bool,
+}
+
+impl BackupAttempt {
+    /// Records the next attempt.
+    pub(super) fn begin(dir: &Path, is_requested: bool, started: Timestamp) -> Self {
+        let number = Self::read(dir).map_or(1, |last| last.number.saturating_add(1));
+        let attempt = Self { is_requested, started, number, is_reported: false };
+        attempt.write(dir);
+        attempt
+    }
+
+    pub(super) fn write(self, dir: &Path) {
+        let json = serde_json::to_vec(&self).map_err(std::io::Error::from);
+        if let Err(error) = json.and_then(|json| write_private(&dir.join(FILE), json)) {
+            tracing::warn!(%error, "Cannot record the backup attempt, so it will not resume after a crash");
+        }
+    }
+
+    /// The attempt that has begun and not ended.
+    pub(super) fn read(dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&regent_node::state::exchange::read(&dir.join(FILE)).ok()?).ok()
+    }
+
+    pub(super) fn end(dir: &Path) {
+        let _absent = fs::remove_file(dir.join(FILE));
+    }
+
+    /// How many failures this attempt counts as, if it was interrupted.
+    pub(super) fn failures(self) -> u32 {
+        self.number.saturating_sub(QUICK_ATTEMPTS - 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn third_interruption_in_a_row_is_a_failure() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let interrupt = || {
+            BackupAttempt::begin(dir.path(), true, Timestamp::UNIX_EPOCH);
+            BackupAttempt::read(dir.path()).map(BackupAttempt::failures)
+        };
+        assert_eq!([(); 4].map(|()| interrupt()), [0, 0, 1, 2].map(Some));
+        BackupAttempt::end(dir.path());
+        assert_eq!((BackupAttempt::read(dir.path()), interrupt()), (None, Some(0)));
+    }
+}
