@@ -198,8 +198,9 @@ reasons! {
         "Correct the option, file or address that the message names.";
     SetupFailed: "Creating certificates or preparing a pod failed, and no more specific code applies.",
         "Check the paths and permissions that the message names.";
-    Preparing: "A switchover is warming its target, or saving the proxies' idle sessions. Writes continue.",
-        "Repeat the request within 15 s. `regentctl switchover` does that by itself.";
+    Preparing: "A switchover is warming its target, or saving the proxies' idle sessions, or a restore is being planned. \
+         Writes continue.",
+        "Repeat the request within 15 s. `regentctl` does that by itself.";
     SessionsWouldClose: "A switchover that must keep all sessions was aborted. The primary is unchanged.",
         "End the sessions that `regentctl switchover --dry-run` lists, or raise `--drain-timeout`.";
     MembersSplitBrain: "Both of two members have continued alone. Regent does not merge them, and stops the writes on both.",

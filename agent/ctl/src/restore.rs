@@ -1,7 +1,10 @@
 //! In-place restore of a running cluster: sends the request to one member and follows its progress.
 
+mod last;
+
 use std::time::Duration;
 
+use last::LastRestores;
 use regent_client::Method;
 use regent_core::backup::{BackupStatus, RestoreAction, RestoreStatus, backup_member};
 use regent_core::health::Health;
@@ -18,6 +21,7 @@ use crate::failure::Failure;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to keep polling an unreachable agent, which may restart during a restore.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(120);
+const PLANNING_TIMEOUT: Duration = Duration::from_secs(1800);
 
 pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Result<(), Failure> {
     let to = args.to.action();
@@ -52,7 +56,7 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
         body
     };
     if !is_done_or_undo {
-        let plan = agent.send_change(Method::POST, "/restore", &request(true)).await?;
+        let plan = send(&agent, &request(true)).await?;
         if args.dry_run {
             return crate::print(output, &plan, || message_of(&plan));
         }
@@ -67,7 +71,7 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
         _ => format!("Restore {} to this target? Later writes are kept on {} until --done.", view.name, runner.name),
     };
     confirm(args.yes, &question)?;
-    let reply = agent.send_change(Method::POST, "/restore", &request(false)).await?;
+    let reply = send(&agent, &request(false)).await?;
     if args.no_wait || to == RestoreAction::Done || reply["result"].is_null() {
         return crate::print(output, &reply, || message_of(&reply));
     }
@@ -80,6 +84,19 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
         println!("{} now has {}, and the replicas are being recloned. {next}.", view.name, status.wish);
     }
     Ok(())
+}
+
+/// Sends a request to `/restore`, and repeats it while the member is planning. That takes longer as the repository grows.
+pub(crate) async fn send(agent: &Client, request: &Value) -> Result<Value, Failure> {
+    let started = Instant::now();
+    loop {
+        match agent.send_change(Method::POST, "/restore", request).await {
+            Err(failure) if failure.has(Reason::Preparing) && started.elapsed() < PLANNING_TIMEOUT => {
+                crate::terminal::note(&format!("planning for {} s: nothing has changed yet", started.elapsed().as_secs()));
+            }
+            reply => return reply,
+        }
+    }
 }
 
 /// Chooses the member that runs the restore. A replica is preferred, to keep the load off the primary. But a restore on a replica
@@ -128,17 +145,12 @@ async fn find_restoring_member<'v>(
     view: &'v ClusterView,
     to: Option<&RestoreAction>,
 ) -> Result<&'v MemberView, Failure> {
-    let mut ended = None;
-    for member in &view.members {
-        if let Ok(status) = client.for_members(&[&member.api_address]).get::<RestoreStatus>("/restore").await {
-            if !status.over && to != Some(&RestoreAction::Done) {
-                return Ok(member);
-            }
-            ended = Some(member);
-        }
-    }
+    let last = LastRestores::ask(client, view).await;
     let holder = view.kept_by.and_then(|id| view.members.iter().find(|member| member.id == id));
-    let found = if to.is_some() { holder } else { ended };
+    let found = if to.is_some() { last.to_undo(holder)? } else { last.newest()? };
+    if let (None, Err(silence)) = (to, last.require_all_answers()) {
+        crate::terminal::note(&format!("regentctl: {silence}"));
+    }
     found.ok_or_else(|| no_rollback_data_error("there are no pre-restore data, and no restore is in progress"))
 }
 

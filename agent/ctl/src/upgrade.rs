@@ -1,7 +1,6 @@
 //! Upgrades a running PostgreSQL cluster to the major version of the pods' image. A rehearsal on a copy first measures the
 //! duration.
 
-use regent_client::Method;
 use regent_core::backup::{RestoreAction, UpgradeStep, backup_member};
 use regent_core::requests::Restore;
 use serde_json::json;
@@ -24,7 +23,7 @@ pub(crate) async fn run(client: &Client, args: &Upgrade, output: Output) -> Resu
     let agent = client.for_members(&[&runner.api_address]);
     let to = RestoreAction::Upgrade(if args.rehearse { UpgradeStep::Rehearse } else { UpgradeStep::Begin });
     let request = |dry_run| json!(Restore { dry_run, ..to.clone().into() });
-    let plan = agent.send_change(Method::POST, "/restore", &request(true)).await?;
+    let plan = crate::restore::send(&agent, &request(true)).await?;
     if args.dry_run {
         return crate::print(output, &plan, || message_of(&plan));
     }
@@ -35,7 +34,7 @@ pub(crate) async fn run(client: &Client, args: &Upgrade, output: Output) -> Resu
         let question = format!("Upgrade {} on {} now? Writes are unavailable meanwhile.", view.name, runner.name);
         confirm(args.yes, &question)?;
     }
-    let reply = agent.send_change(Method::POST, "/restore", &request(false)).await?;
+    let reply = crate::restore::send(&agent, &request(false)).await?;
     if args.no_wait {
         return crate::print(output, &reply, || message_of(&reply));
     }

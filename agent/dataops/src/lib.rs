@@ -11,6 +11,7 @@ pub mod dispose;
 pub mod dump;
 mod free_space;
 pub mod journal;
+mod local_agent;
 pub mod migrate;
 mod postgres_binaries;
 mod progress;

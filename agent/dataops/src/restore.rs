@@ -165,6 +165,9 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
         !(config.witness && args.in_place),
         Reason::WrongMember.tag("a witness has no database: restore on a database member, then run --follow here")
     );
+    if args.beside && !args.dry_run {
+        crate::local_agent::await_leader(&config).await?;
+    }
     let only = args.only.to_request(&config, args.hold_events)?;
     let mut request =
         SearchRequest { only_verified: args.verified, backup: args.backup.clone(), ..SearchRequest::of(recovery_target) };

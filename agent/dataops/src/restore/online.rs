@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use regent_archive::Agent;
-use regent_core::{MemberId, Position, Reason};
+use regent_core::view::ClusterView;
+use regent_core::{EngineKind, MemberId, Reason};
 use regent_engine::{Secret, relocates_data};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
@@ -69,10 +70,11 @@ pub(super) async fn prepare(
         println!("Nothing was changed: this was a dry run.");
         return Ok(());
     }
-    let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
-    let position = view.members.iter().find(|member| Some(member.id) == view.primary).and_then(|member| member.held.as_ref());
-    plan.max_reserved_timeline =
-        position.and_then(Position::timeline).map_or(0, |timeline| timeline.saturating_add(TIMELINE_GAP));
+    if config.engine == EngineKind::Postgres {
+        let timeline = |view: &ClusterView| view.members.iter().filter_map(|member| member.held.as_ref()?.timeline()).max();
+        let view = crate::local_agent::await_view(config, |view| timeline(view).is_some()).await?;
+        plan.max_reserved_timeline = timeline(&view).map_or(0, |timeline| timeline.saturating_add(TIMELINE_GAP));
+    }
     discard(config, me).await?;
     check_space(&budget, plan)?;
     let position = TargetDir::scratch(&ready, budget)

@@ -9,7 +9,6 @@
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use regent_archive::Agent;
 use regent_core::backup::{Rehearsal, UpgradeStep};
 use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
@@ -75,7 +74,7 @@ pub(crate) async fn run_step(config: &Config, step: UpgradeStep, dry_run: bool) 
 
 /// Asks the agent for this member's ID, because this process may have no access to the agent's directory.
 async fn own_id(config: &Config) -> anyhow::Result<MemberId> {
-    let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
+    let view = crate::local_agent::await_view(config, |view| view.named(&config.member.name).is_some()).await?;
     let me = view.named(&config.member.name).map(|member| member.id);
     me.context("this member has not joined its cluster yet")
 }

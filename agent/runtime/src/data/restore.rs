@@ -32,6 +32,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::upgrade;
 use crate::server::preflight::Preflight;
 use crate::shared::Shared;
+use crate::switchover::ABANDONED_AFTER;
 
 /// How long an API request waits for the archiver.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
@@ -48,8 +49,9 @@ const REPORT_GRACE: Duration = Duration::from_secs(10);
 /// The data swap is cancelled after this.
 const SWAP_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Serializes API requests. The archiver has one request file, so a concurrent request would overwrite it.
-static REQUEST_LOCK: Mutex<()> = Mutex::const_new(());
+/// Serializes API requests. The archiver has one request file, so a concurrent request would overwrite it. Holds the check that
+/// outlasted the last request, and when that request was answered.
+static REQUEST_LOCK: Mutex<Option<(RestoreRequest, Instant)>> = Mutex::const_new(None);
 /// Serializes cancelling a restore with proposing its data swap.
 static CANCEL_LOCK: Mutex<()> = Mutex::const_new(());
 
@@ -59,6 +61,8 @@ static CANCEL_LOCK: Mutex<()> = Mutex::const_new(());
 struct RestoreJob {
     /// The ID of the request to the archiver.
     id: u64,
+    /// That request, because its own file does not survive a power failure. `None` for a rollback, and from an older agent.
+    request: Option<RestoreRequest>,
     /// A description of the recovery target.
     #[serde(rename = "wish")]
     target: String,
@@ -142,7 +146,7 @@ pub(crate) async fn start(
     if is_done_or_undo && dry_run {
         return Err(ActError::Invalid("--done and --undo have no dry run: nothing was done".to_owned()));
     }
-    let Ok(_guard) = timeout(REPLY_TIMEOUT, REQUEST_LOCK.lock()).await else {
+    let Ok(mut unfinished) = timeout(REPLY_TIMEOUT, REQUEST_LOCK.lock()).await else {
         return Err(ActError::Unavailable("this member is handling another restore request: try again".to_owned()));
     };
     match RestoreJob::read(&shared.agent_dir).filter(|job| !job.finished) {
@@ -162,7 +166,7 @@ pub(crate) async fn start(
         options: options.clone(),
         ..new_request(shared, Some(target.clone()), !is_done_or_undo)
     };
-    let output = match run_in_archiver(shared, &precheck).await {
+    let output = match run_in_archiver(shared, precheck, &mut unfinished).await {
         // A timeout counts as success: the deletion continues in the background, and the data are already inaccessible.
         Err(ActError::Unavailable(_)) if *target == RestoreAction::Done => "deleting the pre-restore data".to_owned(),
         output => output?,
@@ -180,13 +184,12 @@ pub(crate) async fn start(
         is_undo,
         upgrade_limit_s: limit_s,
         is_rehearsal,
+        request: (!is_undo).then(|| request.clone()),
         ..RestoreJob::default()
     };
     job.write(shared).map_err(ActError::Conflict)?;
     if !is_undo {
-        request
-            .submit(&shared.exchange_dir)
-            .map_err(|error| ActError::Conflict(format!("cannot send the request to `regent archive`: {error}")))?;
+        submit(shared, &request).map_err(ActError::Conflict)?;
     }
     let id = job.id.to_string();
     spawn(preflight.clone(), job);
@@ -244,13 +247,25 @@ fn validate(shared: &Shared, cluster: &ClusterView, target: &RestoreAction) -> R
     restore::obstacle(&shared.state(), shared.me, target).map_or(Ok(()), refuse)
 }
 
-/// Has the archiver run `regent restore`, and returns the output.
-async fn run_in_archiver(shared: &Shared, request: &RestoreRequest) -> Result<String, ActError> {
+/// Has the archiver run `regent restore`, and returns the output. A repeated request waits for the `unfinished` one.
+async fn run_in_archiver(
+    shared: &Shared,
+    request: RestoreRequest,
+    unfinished: &mut Option<(RestoreRequest, Instant)>,
+) -> Result<String, ActError> {
+    let is_repeated = |(last, at): &(RestoreRequest, Instant)| {
+        at.elapsed() < ABANDONED_AFTER && *last == RestoreRequest { id: last.id, ..request.clone() } && !is_lost(shared, last)
+    };
+    let request = match unfinished.take().filter(is_repeated) {
+        Some((last, _)) => last,
+        None => submit(shared, &request).map(|()| request).map_err(ActError::Conflict)?,
+    };
     let deadline = Instant::now() + REPLY_TIMEOUT;
-    let output = run_in_archiver_while(shared, request, || Instant::now() < deadline).await.map_err(ActError::Conflict)?;
-    output.ok_or_else(|| {
-        ActError::Unavailable("`regent archive` does not answer: the backup repository may be slow; try again".to_owned())
-    })
+    if let Some(output) = await_output(shared, &request, || Instant::now() < deadline).await.map_err(ActError::Conflict)? {
+        return Ok(output);
+    }
+    *unfinished = Some((request, Instant::now()));
+    Err(ActError::Unavailable(Reason::Preparing.tag("`regent archive` is still planning: repeat the request")))
 }
 
 /// Like [`run_in_archiver`], but waits as long as `keep_waiting` holds. Returns `None` if the command is still running.
@@ -259,7 +274,25 @@ pub(crate) async fn run_in_archiver_while(
     request: &RestoreRequest,
     keep_waiting: impl Fn() -> bool,
 ) -> Result<Option<String>, String> {
-    request.submit(&shared.exchange_dir).map_err(|error| format!("cannot send the request to `regent archive`: {error}"))?;
+    submit(shared, request)?;
+    await_output(shared, request, keep_waiting).await
+}
+
+fn submit(shared: &Shared, request: &RestoreRequest) -> Result<(), String> {
+    request.submit(&shared.exchange_dir).map_err(|error| format!("cannot send the request to `regent archive`: {error}"))
+}
+
+/// Whether the archiver has neither `request` nor its result. It writes the result before it removes the request.
+fn is_lost(shared: &Shared, request: &RestoreRequest) -> bool {
+    RestoreRequest::read(&shared.exchange_dir).is_none_or(|pending| pending.id != request.id)
+        && RestoreResult::outcome(&shared.exchange_dir, request.id).is_none()
+}
+
+async fn await_output(
+    shared: &Shared,
+    request: &RestoreRequest,
+    keep_waiting: impl Fn() -> bool,
+) -> Result<Option<String>, String> {
     while keep_waiting() {
         match RestoreResult::outcome(&shared.exchange_dir, request.id) {
             Some(true) => return Ok(Some(RestoreResult::output(&shared.exchange_dir))),
@@ -314,6 +347,12 @@ fn spawn(preflight: Preflight, job: RestoreJob) {
 
 async fn run_job(preflight: &Preflight, mut job: RestoreJob) -> Result<(), String> {
     let shared = &*preflight.shared;
+    if let Some(request) = job.request.as_ref().filter(|request| job.prior_swaps.is_none() && is_lost(shared, request)) {
+        let _guard = CANCEL_LOCK.lock().await;
+        if job.is_active(shared) {
+            submit(shared, request)?;
+        }
+    }
     while !job.is_undo && job.prior_swaps.is_none() {
         match RestoreResult::outcome(&shared.exchange_dir, job.id) {
             Some(true) => break,
