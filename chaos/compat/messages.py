@@ -25,7 +25,6 @@ ARRIVALS = {
     "agent/dataops/src/archiver/inventory.rs": "the repository's summary",
     "agent/dataops/src/restore/drill.rs": "a restore's error",
     "agent/dataops/src/restore/plan.rs": "the repository's drill record",
-    "agent/runtime/src/operations/restart.rs": "another agent's refusal",
     "agent/runtime/src/security/passwords.rs": "the server's status",
     "agent/src/failure.rs": "an error that ends the process",
     "controller/src/cluster/members.rs": "an agent's view",

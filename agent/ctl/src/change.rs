@@ -259,6 +259,9 @@ async fn promote(
     output: Output,
 ) -> Result<(), Failure> {
     let before = client.cluster().await?;
+    if action == SWITCHOVER && before.engine == Some(EngineKind::Postgres) && Serving::of(&before).ok {
+        crate::stop::warn_of_unlogged_tables(client, &before, action).await;
+    }
     if args.dry_run {
         let plan = send_when_ready(client, (action, path), body, &before, args.wait).await?;
         let message = plan["message"].as_str().map_or_else(|| plan.to_string(), str::to_owned);

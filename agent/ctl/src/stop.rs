@@ -50,11 +50,7 @@ struct Summary {
 pub(crate) async fn stop(client: &Client, options: &Options, yes: bool, output: Output) -> Result<(), Failure> {
     client.send_change(Method::POST, "/stop", &json!({ "dry_run": true })).await?;
     let view = client.cluster_after_election().await?;
-    if let Some(tables) = unlogged_tables(client, &view).await {
-        terminal::note(&format!(
-            "warning: a stop empties the unlogged tables {tables}. ALTER TABLE … SET LOGGED keeps their rows"
-        ));
-    }
+    warn_of_unlogged_tables(client, &view, "stop").await;
     if options.dry_run {
         let plan = format!("would close all client sessions and shut down {}", names(reachable_members(&view)));
         return Summary { dry_run: true, ..Summary::of(&view, if view.stopped { "already stopped" } else { &plan }) }
@@ -84,7 +80,15 @@ pub(crate) async fn stop(client: &Client, options: &Options, yes: bool, output: 
     })
 }
 
-/// The unlogged tables that have rows. A failed check must not prevent a stop.
+pub(crate) async fn warn_of_unlogged_tables(client: &Client, view: &ClusterView, action: &str) {
+    if let Some(tables) = unlogged_tables(client, view).await {
+        terminal::note(&format!(
+            "warning: a {action} empties the unlogged tables {tables}. ALTER TABLE … SET LOGGED keeps their rows"
+        ));
+    }
+}
+
+/// The unlogged tables that have rows. A failed check must not prevent the operation.
 async fn unlogged_tables(client: &Client, view: &ClusterView) -> Option<String> {
     let (_, body) = client.forward(&primary(view)?.api_address, &Method::GET, "/unlogged-tables", None).await.ok()?;
     Some(serde_json::from_value::<Vec<String>>(body).ok()?.join(", ")).filter(|names| !names.is_empty())

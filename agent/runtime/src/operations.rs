@@ -14,7 +14,7 @@ pub(crate) mod parameters;
 pub(crate) mod peer;
 mod policy;
 pub(crate) mod reconcile;
-mod restart;
+pub(crate) mod restart;
 mod secrets;
 mod status;
 mod validate;

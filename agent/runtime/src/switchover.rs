@@ -20,6 +20,7 @@ use regent_proxyapi::DRAIN_BUDGET;
 use tokio::time::Instant;
 
 use crate::operations::peer::{self, Request};
+use crate::server::preflight::Preflight;
 use crate::shared::Shared;
 use crate::warming::Progress;
 
@@ -27,6 +28,36 @@ use crate::warming::Progress;
 pub(crate) const POLL_WAIT: Duration = Duration::from_secs(1);
 /// The controller repeats its request every 5 s.
 pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(15);
+
+/// Why a switchover must not be requested now.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Obstacle {
+    /// It would fail, or stall writes.
+    #[error("{0}")]
+    Blocked(String),
+    /// The preparation continues if it is asked again soon. It has its own deadlines.
+    #[error("{0}")]
+    Preparing(String),
+    /// It would close sessions that must be kept. They may have been held for a whole drain.
+    #[error("{0}")]
+    Aborted(String),
+}
+
+/// Checks and prepares a switchover that an agent has decided on. After a success sessions may be held, so request it at once.
+pub(crate) async fn check_and_prepare(preflight: &Preflight) -> Result<(), Obstacle> {
+    if let Some(obstacle) = preflight.check_all(None).await {
+        return Err(Obstacle::Blocked(obstacle));
+    }
+    let (shared, policy) = (&preflight.shared, preflight.shared.switchover_policy());
+    let prepared = async {
+        poll_for(shared, None, policy, POLL_WAIT).await?;
+        drain_early(shared, policy).await
+    };
+    prepared.await.map_err(|error| match error {
+        ActError::NotReady(stage) => Obstacle::Preparing(stage),
+        other => Obstacle::Aborted(other.to_string()),
+    })
+}
 
 /// Advances the preparation for about `time`. Fails with [`Reason::Preparing`] if it is not complete by then.
 pub(crate) async fn poll_for(shared: &Arc<Shared>, to: Option<MemberId>, policy: Policy, time: Duration) -> Result<(), ActError> {

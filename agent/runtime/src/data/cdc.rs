@@ -24,8 +24,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::frontend::conditions::Source;
+use crate::operations::restart::own_turn;
 use crate::server::preflight::Preflight;
 use crate::shared::Shared;
+use crate::switchover::{self, Obstacle};
 use crate::tick;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -141,6 +143,8 @@ impl CdcManager {
         }
         if state.is_standby()
             || state.switchover.is_some()
+            || state.restoring.is_some()
+            || state.operations.restart.running
             || self.last_attempt.is_some_and(|at| !CDC_RESTART.allows(self.attempts, at.elapsed()))
         {
             return;
@@ -154,33 +158,44 @@ impl CdcManager {
     }
 
     async fn execute(&mut self, next: Step, state: &ClusterState) {
-        match next {
-            Step::Done | Step::Wait(_) => return,
-            Step::Restart => {
-                tracing::info!("Restarting the server to enable change data capture");
-                let kill_after_ms = u64::try_from(STOP_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
-                let stop = Rpc::Stop { how: self.engine.stop_mode(), kill_after_ms };
-                if let Err(error) = self.shared.host().call_supervisor(stop, STOP_TIMEOUT + SQL_TIMEOUT).await {
-                    tracing::warn!(%error, "Cannot restart the server for change data capture yet");
-                }
-            }
-            Step::HandOver => {
-                let preflight = Preflight { shared: Arc::clone(&self.shared), engine: Some(Arc::clone(&self.engine)) };
-                if let Some(objection) = preflight.check_all(None).await {
-                    self.shared
-                        .cdc
-                        .set_blocker(Some(format!("a switchover, as the primary's server needs a restart: {objection}")));
-                    return;
-                }
-                let reason = "change data capture: the primary's server needs a restart".to_owned();
-                let command = Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: false, reason };
-                if let Err(error) = self.shared.consensus().propose(command, PROPOSE_TIMEOUT).await {
-                    tracing::warn!(%error, "Cannot switch over for change data capture yet");
-                }
-            }
+        if matches!(next, Step::Done | Step::Wait(_)) {
+            return;
+        }
+        if let Err(error) = own_turn::check_unlogged_tables(&self.shared).await {
+            return self.shared.cdc.set_blocker(Some(format!("the primary's restart: {error:#}")));
+        }
+        if next == Step::Restart {
+            self.restart_server().await;
+        } else if !self.switch_over(state).await {
+            return;
         }
         self.last_attempt = Some(Instant::now());
         self.attempts += 1;
+    }
+
+    /// Returns whether this was an attempt, which may have held the clients' sessions.
+    async fn switch_over(&self, state: &ClusterState) -> bool {
+        let preflight = Preflight { shared: Arc::clone(&self.shared), engine: Some(Arc::clone(&self.engine)) };
+        if let Err(obstacle) = switchover::check_and_prepare(&preflight).await {
+            self.shared.cdc.set_blocker(Some(format!("a switchover, as the primary's server needs a restart: {obstacle}")));
+            return matches!(obstacle, Obstacle::Aborted(_));
+        }
+        let reason = "change data capture: the primary's server needs a restart".to_owned();
+        let command = Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: false, reason };
+        if let Err(error) = self.shared.consensus().propose(command, PROPOSE_TIMEOUT).await {
+            tracing::warn!(%error, "Cannot switch over for change data capture yet");
+        }
+        true
+    }
+
+    async fn restart_server(&self) {
+        tracing::info!("Restarting the server to enable change data capture");
+        let _evacuated = own_turn::evacuate(&self.shared).await;
+        let kill_after_ms = u64::try_from(STOP_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
+        let stop = Rpc::Stop { how: self.engine.stop_mode(), kill_after_ms };
+        if let Err(error) = self.shared.host().call_supervisor(stop, STOP_TIMEOUT + SQL_TIMEOUT).await {
+            tracing::warn!(%error, "Cannot restart the server for change data capture yet");
+        }
     }
 
     async fn view(&self, member: MemberId) -> Option<MemberView> {

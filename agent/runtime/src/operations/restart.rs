@@ -2,7 +2,7 @@
 //! itself. So the restart outlives the operator's terminal, and the restart of any agent.
 
 mod decide;
-pub(super) mod own_turn;
+pub(crate) mod own_turn;
 pub(super) mod request;
 
 use std::sync::Arc;
@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use decide::{Decision, Progress};
 use regent_api::ActError;
-use regent_core::Reason;
 use regent_core::state::{Command, OperationsUpdate, RollingRestart};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -19,7 +18,7 @@ use super::{peer, status};
 use crate::frontend::backend::propose;
 use crate::server::preflight::Preflight;
 use crate::shared::Shared;
-use crate::switchover;
+use crate::switchover::{self, Obstacle};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Each attempt may hold the sessions for a whole drain.
@@ -38,9 +37,6 @@ pub(super) async fn coordinate(shared: Arc<Shared>) {
         } else if let Err(error) = step(&shared, &mut progress, started.elapsed()).await {
             tracing::debug!(%error, "The rolling restart waits");
             progress.obstacle = shared.with_names(&error.to_string());
-            if regent_core::Reasons::parse(&progress.obstacle).has(Reason::SessionsWouldClose) {
-                sleep(ABORTED_RETRY_DELAY).await;
-            }
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -57,20 +53,19 @@ async fn step(shared: &Arc<Shared>, progress: &mut Progress, now: Duration) -> R
         Decision::Record(next) => record(next).await,
         Decision::SwitchOver(next) => {
             let preflight = Preflight { shared: Arc::clone(shared), engine: shared.operations.engine.clone() };
-            if let Some(obstacle) = preflight.refusal_reason(shared.me, None).await?.or(preflight.stall_reason(None).await) {
-                return Err(ActError::NotReady(obstacle));
-            }
-            let policy = shared.switchover_policy();
-            match switchover::poll_for(shared, None, policy, POLL_INTERVAL).await {
-                // The preparation has its own deadlines, so it is no obstacle.
-                Err(ActError::NotReady(stage)) => {
+            match switchover::check_and_prepare(&preflight).await {
+                Ok(()) => {}
+                Err(Obstacle::Preparing(stage)) => {
                     progress.obstacle.clear();
                     let Some(noted) = progress.note(&state.operations.restart, &stage, now) else { return Ok(()) };
                     return record(noted).await;
                 }
-                prepared => prepared?,
+                Err(Obstacle::Blocked(obstacle)) => return Err(ActError::NotReady(obstacle)),
+                Err(Obstacle::Aborted(reason)) => {
+                    sleep(ABORTED_RETRY_DELAY).await;
+                    return Err(ActError::Conflict(reason));
+                }
             }
-            switchover::drain_early(shared, policy).await?;
             // Recording comes first, so that no later leader requests a second switchover.
             record(next).await?;
             let reason = "requested by a rolling restart".to_owned();
@@ -78,10 +73,8 @@ async fn step(shared: &Arc<Shared>, progress: &mut Progress, now: Duration) -> R
                 .await
                 .map(drop)
         }
-        Decision::RollBack(next, changes) => {
+        Decision::RollBack(changes) => {
             let restored = state.operations.configuration.with_changes(changes, ACTOR, regent_node::clock::wall_ms());
-            // Stopping comes first. After the rollback the member looks healthy, and a later leader would continue.
-            record(next).await?;
             presence.propose(shared, OperationsUpdate::Configuration(restored)).await
         }
     }

@@ -30,8 +30,8 @@ pub(super) enum Decision {
     Record(RollingRestart),
     /// Record this and request the switchover, if nothing blocks it.
     SwitchOver(RollingRestart),
-    /// Record this, and restore the previous parameters.
-    RollBack(RollingRestart, Vec<Change>),
+    /// Restore the previous parameters.
+    RollBack(Vec<Change>),
 }
 
 /// The leader's memory of the current step.
@@ -76,6 +76,10 @@ impl Progress {
         let (waited, fail) = (now - self.since, |error: String| Decision::Record(ended(restart, Some(error))));
         if !restart.running {
             return Decision::Wait;
+        }
+        if let Some(error) = &restart.error {
+            let changes = restart.current.as_ref().map(|step| state.operations.configuration.diff(step.rollback.clone()));
+            return changes.filter(|changes| !changes.is_empty()).map_or_else(|| fail(error.clone()), Decision::RollBack);
         }
         if state.stopped || state.restoring.is_some() {
             return fail("the cluster was stopped, or a restore has begun".to_owned());
@@ -158,8 +162,10 @@ fn watch_member(state: &ClusterState, step: &MemberRestart, status: Option<&Stat
         return Decision::Record(ended(restart, Some(format!("{name}: {problem}"))));
     }
     let keys: Vec<&str> = changes.iter().map(|change| change.key.as_str()).collect();
-    let next = with_line(restart, format!("restoring the previous {}", keys.join(", ")));
-    Decision::RollBack(ended(&next, Some(format!("{name}: {problem}"))), changes)
+    // The failure is recorded first, because the member looks healthy after the rollback. Any leader finishes from there.
+    let mut next = with_line(restart, format!("restoring the previous {}", keys.join(", ")));
+    next.error = Some(format!("{name}: {problem}"));
+    Decision::Record(next)
 }
 
 /// The step that follows while all members are ready.

@@ -41,21 +41,32 @@ pub(in crate::operations) async fn check(shared: &Shared, force: bool) -> anyhow
         .await?;
     }
     validate::with_server(shared, &config, &BTreeSet::new()).await?;
-    if let Some(administration) = operations.administration().filter(|_| !force && shared.serving.load(Relaxed)) {
+    if force { Ok(()) } else { check_unlogged_tables(shared).await }
+}
+
+/// Fails if this member is the primary, and its restart would discard rows.
+pub(crate) async fn check_unlogged_tables(shared: &Shared) -> anyhow::Result<()> {
+    if let Some(administration) = shared.operations.administration().filter(|_| shared.serving.load(Relaxed)) {
         let tables = administration.unlogged_tables(QUERY_TIMEOUT).await?.join(", ");
         ensure!(
             tables.is_empty(),
-            "a restart empties the unlogged tables {tables}: run ALTER TABLE … SET LOGGED first, or use --force"
+            "a restart empties the unlogged tables {tables}: run ALTER TABLE … SET LOGGED first, or `regentctl restart --force`"
         );
     }
     Ok(())
+}
+
+/// Keeps the proxies' readers away from this replica until the result is dropped.
+pub(crate) async fn evacuate(shared: &Shared) -> impl Drop {
+    shared.proxies.evacuate(shared.switchover_policy().drain_timeout, EVACUATION_TIMEOUT).await
 }
 
 pub(in crate::operations) async fn watch(shared: Arc<Shared>) {
     let mut states = shared.consensus().state();
     let own_step = |state: &ClusterState| {
         let is_own = |step: &&MemberRestart| step.member == shared.me && step.run_id == shared.operations.run_id.load(Relaxed);
-        state.operations.restart.current.as_ref().filter(is_own).cloned()
+        let restart = &state.operations.restart;
+        restart.current.as_ref().filter(|step| is_own(step) && restart.error.is_none()).cloned()
     };
     loop {
         let found = states.wait_for(|applied| own_step(&applied.state).is_some()).await.map(|applied| Arc::clone(&applied.state));
@@ -64,7 +75,7 @@ pub(in crate::operations) async fn watch(shared: Arc<Shared>) {
         // A new agent process comes through a shutdown, which evacuates the server by itself.
         let _evacuated = match step.in_place.is_some() || needs_new_agent(&shared).await {
             true => None,
-            false => Some(shared.proxies.evacuate(shared.switchover_policy().drain_timeout, EVACUATION_TIMEOUT).await),
+            false => Some(evacuate(&shared).await),
         };
         restart(&shared, &step).await;
         let version = state.operations.restart.version;

@@ -21,7 +21,7 @@ fn steps(count: u64, status: &Status, restarted: impl Fn(MemberId, &mut Status))
     let mut statuses: Statuses = ids.iter().map(|id| (*id, status.clone())).collect();
     let restart = &mut state.operations.restart;
     (restart.running, restart.queue, restart.participants) = (true, ids.clone(), ids);
-    let (mut progress, mut steps) = (Progress::default(), Vec::new());
+    let (mut progress, mut steps, mut was_leader_lost) = (Progress::default(), Vec::new(), false);
     for second in 0..2000 {
         state.operations.restart = match progress.decide(&state, &statuses, Duration::from_secs(second)) {
             Decision::Wait => continue,
@@ -31,12 +31,19 @@ fn steps(count: u64, status: &Status, restarted: impl Fn(MemberId, &mut Status))
                 steps.push("switchover".to_owned());
                 next
             }
-            Decision::RollBack(next, _) => {
+            // The leader is lost before its first rollback is committed.
+            Decision::RollBack(_) if !std::mem::replace(&mut was_leader_lost, true) => {
+                progress = Progress::default();
+                continue;
+            }
+            Decision::RollBack(changes) => {
+                state.operations.configuration = state.operations.configuration.with_changes(changes, "", 0);
+                statuses.values_mut().for_each(|status| (status.ready, status.fell_back) = (true, false));
                 steps.push("rollback".to_owned());
-                next
+                continue;
             }
         };
-        if let Some(step) = &state.operations.restart.current {
+        if let Some(step) = state.operations.restart.current.as_ref().filter(|_| state.operations.restart.error.is_none()) {
             steps.push(format!("{}{}", step.member, step.in_place.map_or("", |_| "-in-place")));
             let status = statuses.get_mut(&step.member).unwrap();
             (status.run_id, status.regent_outdated) = (status.run_id + 1, false);
