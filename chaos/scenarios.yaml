@@ -119,6 +119,15 @@ rows:
     engines: [mysql, mariadb]
     seconds: 300
     run: chaos/transient/run.sh $ENGINE test_repair.py -s -k no_replica_can_apply
+  - name: transient/interrupted
+    needs: [root]
+    seconds: 540
+    run: chaos/transient/run.sh $ENGINE test_interrupted.py -s
+  - name: transient/unlogged
+    needs: [root]
+    engines: [postgres]
+    seconds: 90
+    run: chaos/transient/run.sh $ENGINE test_unlogged.py -s
   - name: transient/full
     needs: [root]
     seconds: 360

@@ -67,10 +67,10 @@ class HostCluster:
             "token_file": SECRET,
         }
 
-    def ctl(self, *args: str, hosts: list[Host] | None = None) -> str:
+    def ctl(self, *args: str, hosts: list[Host] | None = None, quiet: bool = True) -> str:
         addresses = ",".join(f"{host.address}:8008" for host in hosts or self.hosts)
         return run(
-            PROGRAMS / "regentctl", "--address", addresses, "--token-file", SECRET, "--token-without-tls", *args, quiet=True
+            PROGRAMS / "regentctl", "--address", addresses, "--token-file", SECRET, "--token-without-tls", *args, quiet=quiet
         )
 
     def configure(self, *assignments: str, host: Host | None = None) -> str:
