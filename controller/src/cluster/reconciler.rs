@@ -34,6 +34,9 @@ use crate::names;
 /// Requeue delay while objects of a previous StatefulSet are being deleted.
 const DELETION_WAIT: Duration = Duration::from_secs(2);
 
+/// When the next reconcile is due, and how much it must cover.
+pub(super) type Requeue = Option<(Duration, Depth)>;
+
 pub struct Reconciler {
     pub(super) client: Client,
     pub(super) metrics: Arc<Metrics>,
@@ -71,6 +74,10 @@ impl Reconciler {
 
     /// Reconciles once, and returns the requeue delay. After an error, it is safe to retry at any time.
     pub async fn reconcile(&self, key: &Key, depth: Depth) -> Result<Option<Duration>, ReconcileError> {
+        Ok(self.reconcile_once(key, depth).await?.map(|(delay, _)| delay))
+    }
+
+    pub(super) async fn reconcile_once(&self, key: &Key, depth: Depth) -> Result<Requeue, ReconcileError> {
         let sets: Api<StatefulSet> = Api::namespaced(self.client.clone(), &key.0);
         let found = call(format!("read StatefulSet {}/{}", key.0, key.1), sets.get_opt(&key.1)).await?;
         let Some(set) = found.filter(|set| set.metadata.deletion_timestamp.is_none()) else {
@@ -102,15 +109,15 @@ impl Reconciler {
         result
     }
 
-    async fn run(&self, blueprint: &Blueprint, depth: Depth, notes: &mut Vec<Note>) -> Result<Option<Duration>, ReconcileError> {
+    async fn run(&self, blueprint: &Blueprint, depth: Depth, notes: &mut Vec<Note>) -> Result<Requeue, ReconcileError> {
         if depth == Depth::Objects {
             match self.apply_objects(blueprint, notes).await? {
                 ApplyOutcome::Done => {}
                 ApplyOutcome::Refused => return Ok(None),
-                ApplyOutcome::Wait => return Ok(Some(DELETION_WAIT)),
+                ApplyOutcome::Wait => return Ok(Some((DELETION_WAIT, Depth::Objects))),
             }
         }
-        Ok(self.clean_up(blueprint, notes).await?)
+        Ok(self.clean_up(blueprint, notes).await?.map(|delay| (delay, Depth::Janitor)))
     }
 
     /// Applies the cluster's objects, unless the preflight check finds a conflict.

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::advice::inject_label;
 use super::queue::{DEBOUNCE, Depth, Key, Queue};
-use super::reconciler::{ReconcileError, Reconciler};
+use super::reconciler::{ReconcileError, Reconciler, Requeue};
 use crate::client::{ApiError, Clients, call};
 pub use crate::compat::cluster_watch::*;
 use crate::health::Heartbeat;
@@ -77,13 +77,13 @@ pub async fn run(
     sources.spawn(watch_health(Arc::clone(&reconciler), triggers.clone()));
     sources.spawn(sweep(clients.acting.clone(), scope, triggers, heartbeat));
     let mut queue = Queue::default();
-    let mut tasks: JoinSet<(Key, Depth, Result<Option<Duration>, ReconcileError>)> = JoinSet::new();
+    let mut tasks: JoinSet<(Key, Depth, Result<Requeue, ReconcileError>)> = JoinSet::new();
     loop {
         while tasks.len() < MAX_CONCURRENT_RECONCILES {
             let Some((key, depth)) = queue.next(Instant::now()) else { break };
             let reconciler = Arc::clone(&reconciler);
             tasks.spawn(async move {
-                let outcome = reconciler.reconcile(&key, depth).await;
+                let outcome = reconciler.reconcile_once(&key, depth).await;
                 (key, depth, outcome)
             });
         }
@@ -109,13 +109,16 @@ fn finish_reconcile(
     queue: &mut Queue,
     key: &Key,
     depth: Depth,
-    outcome: Result<Option<Duration>, ReconcileError>,
+    outcome: Result<Requeue, ReconcileError>,
 ) {
     let outcome = outcome.map_err(|error| {
         reconciler.metrics.reconcile_errors.with_label_values(&[error.object()]).inc();
         tracing::warn!(namespace = key.0, set = key.1, error = error_chain(&error), "reconcile failed");
     });
-    queue.done(key, depth, Instant::now(), outcome);
+    queue.done(key, depth, Instant::now(), outcome.map(|_| None));
+    if let Ok(Some((delay, depth))) = outcome {
+        queue.add(key.clone(), Instant::now() + delay, depth);
+    }
 }
 
 /// Formats an error with its causes.
