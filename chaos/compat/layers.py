@@ -24,7 +24,7 @@ CLIENTS = {"ctl": COMMON, "controller": [*COMMON, "compat", "connlimit"]}
 # The modules of `dataops`, by the same rule.
 FEATURES = [
     "server_user",
-    "available_memory command copy_start free_space progress server_version postgres_binaries",
+    "available_memory command copy_start free_space local_agent progress server_version postgres_binaries",
     "scratch server_cache",
     "backup dispose journal migrate",
     "repository",
