@@ -187,10 +187,11 @@ pub(crate) async fn start(
         request: (!is_undo).then(|| request.clone()),
         ..RestoreJob::default()
     };
-    job.write(shared).map_err(ActError::Conflict)?;
     if !is_undo {
         submit(shared, &request).map_err(ActError::Conflict)?;
     }
+    // The job comes last, because the next agent would resume it although this request has failed.
+    job.write(shared).inspect_err(|_| discard_copy(shared)).map_err(ActError::Conflict)?;
     let id = job.id.to_string();
     spawn(preflight.clone(), job);
     Ok(json!({ "message": output, "result": "started: GET /restore shows the progress", "id": id }))
