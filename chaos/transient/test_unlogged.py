@@ -1,4 +1,4 @@
-"""No planned switchover empties PostgreSQL's unlogged tables without a warning."""
+"""`regentctl switchover` warns about PostgreSQL's unlogged tables, and enabling CDC waits for them."""
 
 from commands import wait_for
 from host_cluster import started

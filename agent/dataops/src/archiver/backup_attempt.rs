@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use jiff::Timestamp;
-use regent_sys::file::write_private;
+use regent_node::state::configuration::{read_json, write_json};
 use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
@@ -32,15 +32,14 @@ impl BackupAttempt {
     }
 
     pub(super) fn write(self, dir: &Path) {
-        let json = serde_json::to_vec(&self).map_err(std::io::Error::from);
-        if let Err(error) = json.and_then(|json| write_private(&dir.join(FILE), json)) {
+        if let Err(error) = write_json(&dir.join(FILE), &self) {
             tracing::warn!(%error, "Cannot record the backup attempt, so it will not resume after a crash");
         }
     }
 
     /// The attempt that has begun and not ended.
     pub(super) fn read(dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&regent_node::state::exchange::read(&dir.join(FILE)).ok()?).ok()
+        read_json(&dir.join(FILE)).ok().flatten()
     }
 
     pub(super) fn end(dir: &Path) {
