@@ -145,4 +145,4 @@ networkPolicy:
 
 test:
   # -- Image of Regent, for `helm test`.
-  image: regent:0.12.2
+  image: regent:0.13.0
