@@ -1,5 +1,6 @@
 """`regent restore --only`. After each test the live databases must be as before, also after a restart."""
 
+import signal
 import subprocess
 from types import SimpleNamespace
 
@@ -7,7 +8,7 @@ import generate
 import pytest
 from client import quoted
 from cluster import Cluster
-from commands import Failed, wait_for
+from commands import Failed, error_of, wait_for
 from judge import assert_same, contents, rows
 from machine import POSTGRES, WORK
 
@@ -160,13 +161,19 @@ def test_a_backup_that_contains_an_earlier_copy(scene, db):
 
 
 @pytest.mark.engines("mysql", "mariadb")
-def test_a_run_that_is_cancelled_after_the_rename_still_creates_the_views(scene, db):
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_a_run_that_is_interrupted_after_the_rename_still_gets_its_views(scene, db, number):
     db.sql("CREATE DATABASE late; CREATE TABLE late.t (id INT PRIMARY KEY)")
     db.sql("".join(f"CREATE VIEW v{n} AS SELECT id FROM t;" for n in range(300)), "late")
     at = f"--at={scene.cluster.archived()}"
     db.sql("DROP DATABASE late")
     count = "SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'late'"
-    with subprocess.Popen(scene.cluster.first.command("restore", at, "--only=late", "--as=late")) as restore:
+    command = scene.cluster.first.command("restore", at, "--only=late", "--as=late")
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as restore:
         wait_for("the rename", lambda: db.sql(count) != "0", pause=0.02)
-        restore.terminate()
+        restore.send_signal(number)
+        assert number == signal.SIGKILL or "too late to cancel" in restore.communicate()[1]
+    if number == signal.SIGKILL:
+        assert "late as late was interrupted" in error_of(lambda: scene.only("gen"))
+        assert "kept and completed" in scene.cluster.restore(at, "--only=late", "--as=late")
     assert db.sql(f"{count}; DROP DATABASE late") == "301"

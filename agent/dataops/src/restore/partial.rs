@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use regent_archive::Agent;
 use regent_core::{EngineKind, Epoch, MemberId, Reason};
 use regent_engine::partial_restore::{Destination, FIFO, Primary, Report, STAGING, Script, split_names};
-use regent_engine::{Part, Secret};
+use regent_engine::{Fault, Part, Secret};
 use regent_node::config::Config;
 use regent_node::disk_reserve;
 use regent_node::server::temporary::TemporaryServer;
@@ -22,6 +22,7 @@ use tokio::io::AsyncWriteExt as _;
 use super::plan::RestorePlan;
 use super::temporary::with_restored;
 use crate::backup::base::create_pipe;
+use crate::command::Cancelled;
 use crate::progress::ProgressReport;
 use crate::scratch;
 
@@ -175,7 +176,9 @@ impl PartialRequest {
     ) -> anyhow::Result<Report> {
         let epoch = check_is_primary(config).await?;
         let live = config.engine_config(me).map_err(anyhow::Error::msg)?.context("no database server")?;
-        engine_of(config.engine, live.clone())?.partial_restore().check_target_absent(&self.selection, &self.target_name).await?;
+        let engine = engine_of(config.engine, live.clone())?;
+        let check_absent = || engine.partial_restore().check_target_absent(&self.selection, &self.target_name);
+        check_absent().await?;
         let mut source = None;
         let loaded = with_restored((config, me), scratch::PARTIAL_RESTORE_SUFFIX, backup, async |server, _| {
             source = Some(server.shared_engine()).filter(|_| !dry_run);
@@ -191,6 +194,11 @@ impl PartialRequest {
             && let Err(error) = source.partial_restore().clean_up(&live).await
         {
             eprintln!("Warning: the database {STAGING} may be left. The next `--only` removes it. {error}");
+        }
+        if loaded.as_ref().is_err_and(anyhow::Error::is::<Cancelled>)
+            && check_absent().await.is_err_and(|error| error.fault == Fault::Refused)
+        {
+            bail!("the signal came too late to cancel the restore: {} is {}", self.selection, self.describe_destination());
         }
         let report = loaded?;
         let is_same = check_is_primary(config).await.is_ok_and(|current| current == epoch);

@@ -8,6 +8,7 @@ mod cleanup_list;
 mod dump;
 mod plan;
 mod primary;
+mod unfinished;
 
 use async_trait::async_trait;
 use cleanup_list::CleanupList;
@@ -48,7 +49,7 @@ pub(crate) fn admin_target(kind: EngineKind, config: &Config) -> Target {
 #[async_trait]
 impl PartialRestore for Restorer {
     async fn check_target_absent(&self, part: &Part, into: &str) -> Result<(), EngineError> {
-        Primary::connect(self.kind, &self.local).await?.check_name_unused(part, into).await
+        Primary::connect(self.kind, &self.local).await?.check_name(part, into).await.map(drop)
     }
 
     async fn prepare_source(&self, part: &Part) -> Result<u64, EngineError> {
@@ -101,15 +102,19 @@ impl PartialRestore for Restorer {
             Destination::File(script) => self.trial_load(&mut source, &mut plan, Some(script)).await?,
             Destination::Primary(to) => {
                 let mut primary = Primary::connect(self.kind, &admin_target(self.kind, to.config)).await?;
-                primary.check_name_unused(part, into).await?;
-                primary.check_dependents(&mut plan).await?;
+                let is_unfinished = primary.check_name(part, into).await?;
+                if !is_unfinished {
+                    primary.check_dependents(&mut plan).await?;
+                }
                 match to.dry_run {
                     true => self.trial_load(&mut source, &mut plan, None).await?,
+                    false if is_unfinished => plan = self.resume(plan, primary, to.config).await?,
                     false => plan = self.load_into_primary(&mut source, plan, primary, to.config).await?,
                 }
             }
         }
-        Ok(Report { notes, ..plan.report })
+        plan.report.notes.extend(notes);
+        Ok(plan.report)
     }
 
     async fn dump(&self, _host: &dyn Host, script: Script<'_>) -> Result<Report, EngineError> {
@@ -199,20 +204,43 @@ impl Restorer {
             }
         }
         self.created.use_target_database(&login, &mut sink, &plan).await?;
+        renames.push(unfinished::prepare_marker(&mut sink.session, &plan).await?);
         // The rename cannot be undone, so a cancellation must not leave the tables without their triggers and views.
         self.created
             .without_cancellation(|mut list| async move {
-                if !renames.is_empty() {
-                    sink.session.run(&statement_call(), &format!("RENAME TABLE {}", renames.join(", "))).await?;
-                }
+                sink.session.run(&statement_call(), &format!("RENAME TABLE {}", renames.join(", "))).await?;
                 // Clients may write to the tables from now on, so the cleanup must keep them.
                 let is_new_database = std::mem::take(&mut *list).database.is_some();
-                let result = finish_restore(&mut plan, &mut sink, &mut primary, is_new_database).await;
-                result.map_err(|error| error.with_object("the tables are restored and verified, but a later step failed"))?;
-                Ok(plan)
+                finish_and_unmark(plan, sink, primary, is_new_database).await
             })
             .await
     }
+
+    /// Creates what a restore that was killed after its rename has not.
+    async fn resume(&self, mut plan: Plan, mut primary: Primary, config: &Config) -> Result<Plan, EngineError> {
+        let mut sink = Sink::connect(&primary.prepare_loader(config, &plan.target_database).await?, None).await?;
+        plan.bind_to_target();
+        let existing = Program::read_all(&mut sink.session, &plan.target_database).await?;
+        plan.programs.retain(|program| !existing.iter().any(|other| other.is_same_object(program)));
+        plan.report.notes.push("an interrupted restore has loaded the tables, so they were kept and completed".to_owned());
+        let is_new_database = plan.part.table.is_none();
+        self.created.without_cancellation(|_| finish_and_unmark(plan, sink, primary, is_new_database)).await
+    }
+}
+
+/// The marker stays only if the server is lost or no longer the primary. A repetition would meet any other error again.
+async fn finish_and_unmark(
+    mut plan: Plan,
+    mut sink: Sink<'_>,
+    mut primary: Primary,
+    is_new_database: bool,
+) -> Result<Plan, EngineError> {
+    let finished = finish_restore(&mut plan, &mut sink, &mut primary, is_new_database).await;
+    match primary.run_if_primary(&unfinished::drop_marker_sql()).await {
+        Ok(()) => finished.map_err(|error| error.with_object("the tables are restored and verified, but a later step failed"))?,
+        Err(error) => return Err(error.with_object("the tables are restored and verified: repeat the command to complete them")),
+    }
+    Ok(plan)
 }
 
 /// Creates the stored programs, views and grants, which refer to the tables by their final names.

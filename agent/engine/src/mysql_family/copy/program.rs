@@ -103,6 +103,11 @@ impl Program {
         Ok(all)
     }
 
+    /// Whether both have the same name in one database. A function and a procedure may share theirs.
+    pub(crate) fn is_same_object(&self, other: &Self) -> bool {
+        (&self.keyword, &self.name) == (&other.keyword, &other.name)
+    }
+
     async fn read_statement(&mut self, session: &mut Session, database_collation: &str) -> Result<(), EngineError> {
         let row = session.raw_row(&statement_call(), &format!("SHOW CREATE {} {}", self.keyword, identifier(&self.name))).await?;
         let bytes = row.get(match self.kind {

@@ -4,6 +4,7 @@ use regent_core::EngineKind;
 
 use super::cleanup_list::CreatedObjects;
 use super::plan::Plan;
+use super::unfinished::Unfinished;
 use super::{ACTION, admin_target};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
@@ -37,13 +38,27 @@ impl Primary {
         self.catalog_has_row("TABLES", format!("TABLE_SCHEMA = {} AND TABLE_NAME = {}", literal(database), literal(table))).await
     }
 
-    pub(super) async fn check_name_unused(&mut self, part: &Part, into: &str) -> Result<(), EngineError> {
-        match &part.table {
-            Some(table) if self.has_table(into, table).await? => Err(already_exists(ACTION, &format!("a table {into}.{table}"))),
-            None if self.catalog_has_row("SCHEMATA", format!("SCHEMA_NAME = {}", literal(into))).await? => {
-                Err(already_exists(ACTION, &format!("a database {into}")))
-            }
-            _ => Ok(()),
+    async fn has_target(&mut self, table: Option<&str>, into: &str) -> Result<bool, EngineError> {
+        match table {
+            Some(table) => self.has_table(into, table).await,
+            None => self.catalog_has_row("SCHEMATA", format!("SCHEMA_NAME = {}", literal(into))).await,
+        }
+    }
+
+    /// The interrupted restore, unless its tables were dropped since.
+    async fn unfinished(&mut self) -> Result<Option<Unfinished>, EngineError> {
+        let Some(found) = Unfinished::find(&mut self.session).await? else { return Ok(None) };
+        Ok(self.has_target(found.table.as_deref(), &found.into).await?.then_some(found))
+    }
+
+    /// Fails if the name is in use. Returns `true` instead if this same restore was interrupted after it had taken the name.
+    pub(super) async fn check_name(&mut self, part: &Part, into: &str) -> Result<bool, EngineError> {
+        match (self.unfinished().await?, &part.table) {
+            (Some(found), _) if found == Unfinished::of(part, into) => Ok(true),
+            (Some(other), _) => Err(EngineError::new(ACTION, Fault::Refused, other.advice())),
+            (None, table) if !self.has_target(table.as_deref(), into).await? => Ok(false),
+            (None, Some(table)) => Err(already_exists(ACTION, &format!("a table {into}.{table}"))),
+            (None, None) => Err(already_exists(ACTION, &format!("a database {into}"))),
         }
     }
 
@@ -105,7 +120,7 @@ impl Primary {
     }
 
     pub(super) async fn clean_up(&mut self, created: &CreatedObjects) -> Result<(), EngineError> {
-        if self.catalog_has_row("SCHEMATA", format!("SCHEMA_NAME = '{STAGING}'")).await? {
+        if self.unfinished().await?.is_none() && self.has_target(None, STAGING).await? {
             self.run_if_primary(&format!("DROP DATABASE {STAGING}")).await?;
         }
         for table in &created.tables {
@@ -164,7 +179,7 @@ impl Primary {
 
     /// Runs `sql`, or fails if the server is read-only. Without this check, the agent's account could write to a demoted MariaDB
     /// primary and make it diverge.
-    async fn run_if_primary(&mut self, sql: &str) -> Result<(), EngineError> {
+    pub(super) async fn run_if_primary(&mut self, sql: &str) -> Result<(), EngineError> {
         if !self.session.is_writable(&statement_call()).await? {
             return Err(EngineError::new(ACTION, Fault::ReadOnly, "this server is no longer the primary"));
         }
