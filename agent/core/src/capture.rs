@@ -1,12 +1,17 @@
-//! Change data capture (CDC) from PostgreSQL: the replicas that consumers wait for, and the steps that enable it in a cluster.
+//! Change data capture (CDC) from PostgreSQL: the replicas that consumers wait for, and when the cluster restarts to enable it.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::compat::cdc_steps::{RolloutState, Step, next_step};
 pub use crate::compat::names::capture::*;
 use crate::ids::MemberId;
+use crate::operation::{Kind, Operation, OperationLog, Status};
 use crate::position::Lsn;
+use crate::retry::CDC_RESTART;
+use crate::{ClusterState, Reason};
 
 /// CDC consumers stop waiting for a replica that lags the most advanced replicas by more than this, and wait for another instead.
 const MAX_LAG_BYTES: u64 = 16 << 20;
@@ -38,47 +43,29 @@ pub struct Slot {
     pub survives: bool,
 }
 
-/// A database member's state while CDC is being enabled.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RolloutState {
-    pub member: MemberId,
-    /// Whether the member is the primary.
-    pub serves: bool,
-    /// Whether the member is healthy: it is the primary or streams from the primary.
-    pub well: bool,
-    /// Whether its server already writes the WAL that logical decoding needs.
-    pub logical: bool,
-}
-
-/// A member's next step in enabling CDC.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// CDC is enabled on its server.
-    Done,
-    /// Its server needs a restart, but these members go first or are unhealthy.
-    Wait(Vec<MemberId>),
-    Restart,
-    /// Switch over, and restart the server as a replica.
-    HandOver,
-}
-
-/// The next step for member `me` in enabling CDC. Replicas restart one at a time, because commits may wait for them. The primary
-/// restarts last. `all` lists every database member.
+/// Why no agent may request the rolling restart that enables CDC now.
 #[must_use]
-pub fn next_step(me: MemberId, all: &[RolloutState]) -> Step {
-    let Some(own) = all.iter().find(|state| state.member == me) else { return Step::Done };
-    if own.logical {
-        return Step::Done;
-    }
-    let blocks = |other: &&RolloutState| {
-        let comes_first = !other.logical && !other.serves && (own.serves || other.member < me);
-        other.member != me && (!other.well || comes_first)
-    };
-    let blockers: Vec<MemberId> = all.iter().filter(blocks).map(|other| other.member).collect();
-    match (blockers.is_empty(), own.serves && all.len() > 1) {
-        (false, _) => Step::Wait(blockers),
-        (true, true) => Step::HandOver,
-        (true, false) => Step::Restart,
+pub fn restart_blocker(state: &ClusterState, log: &OperationLog, now_ms: u64) -> Option<String> {
+    let mut revisions = state.operations.configuration.history.iter();
+    let enabled = revisions.rfind(|revision| revision.changes.iter().any(|change| change.key == "settings.change_data_capture"));
+    let enabled_ms = enabled.map_or(0, |revision| revision.at_ms);
+    let is_attempt = |operation: &&Operation| operation.kind == Kind::EnableCdc && operation.started_ms >= enabled_ms;
+    let attempts: Vec<&Operation> = log.operations.iter().filter(is_attempt).collect();
+    let count = u32::try_from(attempts.len()).unwrap_or(u32::MAX);
+    match attempts.last() {
+        _ if state.paused => Some("the cluster to be resumed: this server needs a restart".to_owned()),
+        Some(last) if last.is_running() => Some(format!("its rolling restart: {}", last.step)),
+        Some(last) if last.status == Status::Cancelled => {
+            Some("`regentctl restart --pending`: its restart was cancelled".to_owned())
+        }
+        Some(last) if CDC_RESTART.is_exhausted(count) => Some(
+            Reason::RetryLimitReached
+                .tag(format!("`regentctl restart --pending`, after {count} automatic attempts: {}", last.step)),
+        ),
+        Some(last) if !CDC_RESTART.allows(count, Duration::from_millis(now_ms.saturating_sub(last.updated_ms))) => {
+            Some(format!("its next rolling restart; the last one ended as {}: {}", last.status, last.step))
+        }
+        _ => None,
     }
 }
 
@@ -144,18 +131,19 @@ mod tests {
     }
 
     #[test]
-    fn replicas_restart_one_by_one_and_primary_switches_over_last() {
-        let steps = |logical: [bool; 3], healthy: bool| {
-            let state = |id: u64, logical| RolloutState { member: m(id), serves: id == 1, well: healthy || id != 2, logical };
-            let all: Vec<RolloutState> = (1..=3).zip(logical).map(|(id, logical)| state(id, logical)).collect();
-            [1, 2, 3].map(|id| next_step(m(id), &all))
+    fn restart_is_repeated_after_a_pause_but_never_after_a_cancellation() {
+        let state = ClusterState::default();
+        let blocked_after = |outcomes: &[Status], now_ms| {
+            let mut log = OperationLog::default();
+            for (key, outcome) in (1..).zip(outcomes) {
+                log.begin(Operation::new(Kind::EnableCdc, key, "test", &state), 0).unwrap();
+                log.end(key, *outcome, "", 1);
+            }
+            restart_blocker(&state, &log, now_ms).is_some()
         };
-        assert_eq!(steps([false; 3], true), [Step::Wait(vec![m(2), m(3)]), Step::Restart, Step::Wait(vec![m(2)])]);
-        assert_eq!(steps([false, true, false], false)[2], Step::Wait(vec![m(2)]), "m2 has not finished restarting");
-        assert_eq!(steps([false, true, false], true), [Step::Wait(vec![m(3)]), Step::Done, Step::Restart]);
-        assert_eq!(steps([false, true, true], true), [Step::HandOver, Step::Done, Step::Done]);
-        let single = RolloutState { member: m(1), serves: true, well: true, logical: false };
-        assert_eq!(next_step(m(1), &[single]), Step::Restart);
+        assert!(!blocked_after(&[], 0));
+        assert_eq!([59_000, 61_000].map(|now_ms| blocked_after(&[Status::Failed], now_ms)), [true, false]);
+        assert!(blocked_after(&[Status::Failed; 3], u64::MAX) && blocked_after(&[Status::Cancelled], u64::MAX));
     }
 
     #[test]

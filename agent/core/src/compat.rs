@@ -1,6 +1,7 @@
 //! Message texts that are part of the protocol. Older releases have no reason codes ([`Reason`]), so they write these texts and
 //! recognize a condition by them. Do not reword them while those releases are supported.
 
+pub(crate) mod cdc_steps;
 pub(crate) mod names;
 
 use crate::Reason;

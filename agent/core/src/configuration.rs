@@ -12,6 +12,8 @@ pub const ALL_SECTIONS: &[&str] =
     &["parameters", "client_rules", "client_maps", "backup", "notifications", "tokens", "switchover", "warming"];
 /// The sections of release 0.6. The length is part of its type, so it cannot grow.
 pub const SECTIONS: [&str; 6] = ["parameters", "client_rules", "client_maps", "backup", "notifications", "tokens"];
+/// The section under which the history and an export list the cluster's [`crate::Settings`]. They are stored apart from `values`.
+pub const SETTINGS: &str = "settings";
 /// Stands for a secret in every reply. In a request it keeps the current secret.
 pub const MASK: &str = "(secret)";
 /// Starts a reference to a secret. No user's value may contain a NUL, so none can forge a reference.
@@ -98,7 +100,7 @@ impl Configuration {
     #[must_use]
     pub fn with_changes(&self, changes: Vec<Change>, actor: &str, at_ms: u64) -> Self {
         let mut next = Self { version: self.version + 1, ..self.clone() };
-        for Change { key, new, .. } in &changes {
+        for Change { key, new, .. } in changes.iter().filter(|change| section(&change.key) != SETTINGS) {
             match new {
                 Some(value) => next.values.insert(key.clone(), value.clone()),
                 None => next.values.remove(key),

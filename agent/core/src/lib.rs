@@ -40,6 +40,7 @@ pub mod member_names;
 pub mod membership;
 pub mod message;
 pub mod mounts;
+pub mod operation;
 pub mod pace;
 pub mod pod_env;
 pub mod position;

@@ -235,6 +235,8 @@ reasons! {
     SourceStillUp: "A forced cutover is refused, because the source or the active site still runs.", "Ask for a planned cutover, or stop it permanently first.";
     TransactionSkipped: "An operator has skipped a transaction on a replica. Members that may have it are recloned after that replica's promotion.", "Repeat the transaction's changes by hand.";
     LogsKept: "The volume is filling with binlogs or WAL that a consumer has not read.", "Start the consumer, or enlarge the volume. To give it up, set `binlog_expire_logs_seconds` below its time away.";
+    OperationRunning: "Another long operation is running, with which this one must not overlap. Nothing was changed.",
+        "Wait for it with `regentctl operations follow`, or cancel it.";
 }
 
 impl Reason {

@@ -5,6 +5,7 @@
 mod initial;
 mod limits;
 mod timings;
+mod values;
 
 use serde::{Deserialize, Serialize};
 

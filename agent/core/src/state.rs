@@ -105,7 +105,7 @@ pub struct ClusterState {
     pub before: Option<PreRestoreData>,
     /// Promotions and abandoned switchovers, oldest first, at most [`HISTORY_MAX`].
     pub history: VecDeque<HistoryEntry>,
-    /// The cluster configuration and the rolling restart.
+    /// The cluster configuration, the rolling restart and the log of long operations.
     #[serde(default, skip_serializing_if = "Operations::is_unused")]
     pub operations: Operations,
 }

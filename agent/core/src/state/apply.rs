@@ -70,6 +70,7 @@ impl ClusterState {
                 self.check_epoch(epoch)?;
                 Ok(self.confirm_cutover())
             }
+            Command::EndSwitchover { id: super::operations::LOG_ENVELOPE, why, .. } => self.operations.apply_log(&why),
             Command::EndSwitchover { id, why, at_ms } => Ok(self.end_switchover(id, why, at_ms)),
             Command::AddMember { id, info, directory } => self.add_member(id, info, directory),
             Command::GoOnAlone { member } => self.recover_quorum(member),

@@ -92,7 +92,7 @@ pub enum Command {
     Settle {
         epoch: Epoch,
     },
-    /// Ends a switchover without a new primary.
+    /// Ends a switchover without a new primary. With the ID 0, it carries [`crate::operation::OperationLog::to_command`].
     EndSwitchover {
         id: u64,
         #[serde(default)]
@@ -285,6 +285,7 @@ impl fmt::Display for Command {
             Self::RequestHandOver { epoch, heir } => write!(f, "hand {epoch} over to the cluster {heir}"),
             Self::HandOver { epoch, to, .. } => write!(f, "the cluster {} may write after {epoch}, from {}", to.heir, to.held),
             Self::Settle { epoch } => write!(f, "both clusters have confirmed the cutover in {epoch}"),
+            Self::EndSwitchover { id: super::operations::LOG_ENVELOPE, .. } => f.write_str("update the operation log"),
             Self::EndSwitchover { id, why, .. } => write!(f, "end switchover {id}: {why}"),
             Self::AddMember { id, info, .. } => write!(f, "add {id} ({})", info.name),
             Self::GoOnAlone { member } => write!(f, "{member} recovers from quorum loss"),

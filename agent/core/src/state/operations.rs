@@ -1,10 +1,15 @@
-//! The replicated state of routine operations: the cluster configuration and the rolling restart.
+//! The replicated state of routine operations: the cluster configuration, the rolling restart and the log of
+//! long operations.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, ClusterState, Rejection};
+use super::{Applied, ClusterState, Command, Rejection};
 use crate::configuration::{Configuration, Patch};
+use crate::operation::OperationLog;
 use crate::{Epoch, MemberId};
+
+/// No switchover has this ID. See [`OperationLog::to_command`].
+pub(super) const LOG_ENVELOPE: u64 = 0;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -13,6 +18,9 @@ pub struct Operations {
     pub configuration: Configuration,
     /// The newest rolling restart, which may have ended.
     pub restart: RollingRestart,
+    /// Older agents do not keep it, so applying a command must never depend on it.
+    #[serde(skip_serializing_if = "OperationLog::is_unused")]
+    pub log: OperationLog,
 }
 
 /// Replaces one part of [`Operations`], if its version is higher. A proposer adds 1 to the version that it read, so of two
@@ -64,20 +72,53 @@ pub struct MemberRestart {
     pub rollback: Patch,
 }
 
+impl RollingRestart {
+    /// The `error` of a cancelled restart.
+    pub const CANCELLED: &str = "it was cancelled";
+}
+
+impl OperationLog {
+    /// The command that stores this log, if its version is higher.
+    ///
+    /// An agent that cannot decode a Raft entry stops voting, and does not start after a downgrade. So the log travels as the end
+    /// of a switchover that never existed, which every release decodes, passes on unchanged and ignores.
+    #[must_use]
+    pub fn to_command(&self) -> Command {
+        Command::EndSwitchover { id: LOG_ENVELOPE, why: serde_json::json!(self).to_string(), at_ms: 0 }
+    }
+
+    fn is_unused(&self) -> bool {
+        self.version == 0
+    }
+}
+
 impl Operations {
     /// Lets serde omit unused state, which thus keeps the format of older agents.
     pub(super) fn is_unused(&self) -> bool {
-        self.configuration.version == 0 && self.restart.version == 0
+        self.configuration.version == 0 && self.restart.version == 0 && self.log.is_unused()
+    }
+
+    pub(super) fn apply_log(&mut self, text: &str) -> Result<Applied, Rejection> {
+        let Ok(log) = serde_json::from_str::<OperationLog>(text) else { return Ok(Applied::Unchanged) };
+        if log.version <= self.log.version {
+            return Err(outdated());
+        }
+        self.log = log;
+        Ok(Applied::Changed)
     }
 
     pub(super) fn apply(&mut self, update: OperationsUpdate) -> Result<Applied, Rejection> {
         match update {
             OperationsUpdate::Configuration(new) if new.version > self.configuration.version => self.configuration = new,
             OperationsUpdate::Restart(new) if new.version > self.restart.version => self.restart = new,
-            _ => return Err(Rejection::UnsafeSettings("another change came first: try again".to_owned())),
+            _ => return Err(outdated()),
         }
         Ok(Applied::Changed)
     }
+}
+
+fn outdated() -> Rejection {
+    Rejection::UnsafeSettings("another change came first: try again".to_owned())
 }
 
 impl ClusterState {

@@ -14,6 +14,7 @@ mod member_safety;
 mod members;
 mod memory_acks;
 mod normal_load;
+mod operations;
 mod outages;
 mod patience;
 mod poll_intervals;
