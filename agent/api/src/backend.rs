@@ -36,6 +36,14 @@ pub trait Backend: Send + Sync {
         self.run_action(action).await
     }
 
+    /// Runs an action on behalf of `actor`, the authenticated caller. `options` apply to a switchover.
+    async fn run_for(&self, _actor: &str, action: Action, options: switchover::Options) -> Result<serde_json::Value, ActError> {
+        match action {
+            Action::Switchover { .. } => self.run_switchover(action, options).await,
+            _ => self.run_action(action).await,
+        }
+    }
+
     /// The committed cluster settings.
     fn settings(&self) -> Settings;
 

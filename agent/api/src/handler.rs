@@ -12,6 +12,7 @@ use hyper::{Method, Request, StatusCode};
 pub(crate) use proxy::ProxyHandler;
 use regent_core::member_names::MemberNames;
 use regent_core::replies::ErrorReply;
+use regent_core::switchover::Options;
 use regent_core::{EngineKind, Reason};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -94,7 +95,9 @@ impl Handler {
         let (methods, private): (_, &[Method]) = match path {
             "/config" => ("GET, HEAD, PATCH, PUT", &[Method::PATCH, Method::PUT]),
             "/parameters" | "/unlogged-tables" | "/warming" | "/proxies" => ("GET", &[Method::GET]),
-            "/journal" | "/configuration" | "/restart" | "/fencing" => ("GET, POST", &[Method::GET, Method::POST]),
+            "/journal" | "/configuration" | "/restart" | "/fencing" | "/operations" => {
+                ("GET, POST", &[Method::GET, Method::POST])
+            }
             "/log-level" => ("PUT", &[Method::PUT]),
             "/backups" | "/restore" => ("GET, HEAD, POST", &[Method::POST]),
             "/switchover"
@@ -128,11 +131,11 @@ impl Handler {
     }
 
     /// Applies a change. The caller is already authorized.
-    async fn apply_change(&self, method: &Method, path: &str, body: &[u8], query: &Query) -> Reply {
+    async fn apply_change(&self, method: &Method, path: &str, body: &[u8], query: &Query, actor: &str) -> Reply {
         let dry_run = query::flag(query, "dry_run");
         if let Some(name) = path.strip_prefix(MEMBERS_PREFIX) {
             return match actions::removal_action(name, self.backend.as_ref(), query::flag(query, "force"), dry_run) {
-                Ok(action) => self.run(action).await,
+                Ok(action) => self.run(action, actor).await,
                 Err(error) => action_error_reply(&error),
             };
         }
@@ -144,36 +147,36 @@ impl Handler {
             Err(reply) => return *reply,
         };
         if path == "/config" {
-            return self.configure(body, method == Method::PATCH, dry_run).await;
+            return self.configure(body, method == Method::PATCH, dry_run, actor).await;
         }
         if path == "/switchover" {
-            return reply_with_member_names(&self.names(), self.switch_over(body, query).await);
+            return reply_with_member_names(&self.names(), self.switch_over(body, query, actor).await);
         }
         match actions::parse_action(path, body, self.backend.as_ref(), query) {
-            Ok(Some(action)) => self.run(action).await,
+            Ok(Some(action)) => self.run(action, actor).await,
             Ok(None) => error_reply(StatusCode::NOT_FOUND, "no such action"),
             Err(error) => action_error_reply(&error),
         }
     }
 
-    async fn switch_over(&self, mut body: Value, query: &Query) -> Result<Value, ActError> {
+    async fn switch_over(&self, mut body: Value, query: &Query, actor: &str) -> Result<Value, ActError> {
         let options = actions::take_switchover_options(&mut body, query)?;
         match actions::switchover_action(body, self.backend.as_ref(), query)? {
             action @ Action::Switchover { dry_run: true, .. } if query::flag(query, "proxies") => {
                 self.dry_run_with_proxies(action, options).await
             }
-            action => self.backend.run_switchover(action, options).await,
+            action => self.backend.run_for(actor, action, options).await,
         }
     }
 
     /// Changes the cluster settings. As in Patroni, a body of only `{"pause": true}` pauses automatic failover instead.
-    async fn configure(&self, body: Value, merge: bool, dry_run: bool) -> Reply {
+    async fn configure(&self, body: Value, merge: bool, dry_run: bool, actor: &str) -> Reply {
         if let (true, Some(1), Some(Value::Bool(_) | Value::Null)) =
             (merge, body.as_object().map(serde_json::Map::len), body.get("pause"))
         {
             return match dry_run {
                 true => action_error_reply(&actions::dry_run_unsupported("pause")),
-                false => self.run(Action::Pause(body["pause"] == true)).await,
+                false => self.run(Action::Pause(body["pause"] == true), actor).await,
             };
         }
         // The engine is unknown until a cluster exists. Any default will do then, because a later check rejects the change.
@@ -184,7 +187,7 @@ impl Handler {
         };
         match self.backend.check_settings(&settings).await {
             Ok(()) if dry_run => json_reply(StatusCode::OK, &json!({ "dry_run": true, "settings": config::to_json(&settings) })),
-            Ok(()) => self.run(Action::SetSettings(settings)).await,
+            Ok(()) => self.run(Action::SetSettings(settings), actor).await,
             Err(error) => reply_with_member_names(&self.names(), Err(error)),
         }
     }
@@ -196,9 +199,9 @@ impl Handler {
         }
     }
 
-    async fn run(&self, action: Action) -> Reply {
+    async fn run(&self, action: Action, actor: &str) -> Reply {
         // The names are read first, because the action may remove a member.
-        reply_with_member_names(&self.names(), self.backend.run_action(action).await)
+        reply_with_member_names(&self.names(), self.backend.run_for(actor, action, Options::default()).await)
     }
 
     fn names(&self) -> MemberNames {

@@ -17,7 +17,8 @@ use tokio::sync::Semaphore;
 use crate::ActError;
 use crate::body::{Reply, reply};
 
-pub(crate) const PATHS: [&str; 11] = [
+pub(crate) const PATHS: [&str; 12] = [
+    "/operations",
     "/configuration",
     "/objects",
     "/parameters",

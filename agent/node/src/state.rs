@@ -1,6 +1,7 @@
 //! The files in the agent's directory.
 
 pub mod backup_history;
+pub mod backup_request;
 pub mod backup_status;
 pub mod configuration;
 pub mod data_mount;

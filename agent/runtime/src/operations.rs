@@ -13,11 +13,15 @@ mod drift;
 pub(crate) mod parameters;
 pub(crate) mod peer;
 mod policy;
+mod progress;
 pub(crate) mod reconcile;
+pub(crate) mod record;
+pub(crate) mod requests;
 pub(crate) mod restart;
 mod secrets;
+pub(crate) mod settings;
 mod status;
-mod validate;
+pub(crate) mod validate;
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -48,10 +52,14 @@ pub(crate) struct Operations {
     parameters: parameters::ParameterState,
     /// What the server last accepted, so that a change is not validated twice. The lock allows one validation at a time.
     validated: Mutex<Option<validate::ServerInput>>,
+    /// Held while a validation may use the supervisor's only job slot.
+    trial_server: Mutex<()>,
     /// See [`regent_core::state::MemberRestart::run_id`].
     run_id: AtomicU64,
     /// The agent is shutting down for a rolling restart.
     pub(crate) restarts_agent: AtomicBool,
+    /// How many rewinds and clones this process has finished.
+    pub(crate) repairs: AtomicU64,
     pub(crate) journal: OnceLock<Arc<Journal>>,
 }
 
@@ -75,8 +83,10 @@ impl Operations {
             config: watch::Sender::new(Arc::new(config)),
             progress: watch::Sender::default(),
             validated: Mutex::default(),
+            trial_server: Mutex::default(),
             run_id: AtomicU64::new(regent_node::random::number()),
             restarts_agent: AtomicBool::new(false),
+            repairs: AtomicU64::new(0),
             journal: OnceLock::new(),
         };
         operations.resume_engine();
@@ -115,12 +125,13 @@ impl Operations {
 pub(crate) fn start(shared: &Arc<Shared>) {
     crate::task::spawn(reconcile::run(Arc::clone(shared)));
     crate::task::spawn(reconcile::maintain(Arc::clone(shared)));
+    crate::task::spawn(progress::run(Arc::clone(shared)));
     crate::task::spawn(restart::coordinate(Arc::clone(shared)));
     crate::task::spawn(restart::own_turn::watch(Arc::clone(shared)));
 }
 
 /// Runs file I/O away from the thread that renews the lease.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> anyhow::Result<T> + Send + 'static) -> anyhow::Result<T> {
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> anyhow::Result<T> + Send + 'static) -> anyhow::Result<T> {
     // Boxed, so that tokio's task code is compiled once per result type.
     let work: Box<dyn FnOnce() -> anyhow::Result<T> + Send> = Box::new(work);
     tokio::task::spawn_blocking(work).await?

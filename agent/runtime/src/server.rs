@@ -17,6 +17,7 @@ pub(crate) mod preflight;
 pub(crate) mod primary_probe;
 pub(crate) mod probes;
 pub(crate) mod reachability;
+pub(crate) mod reclone;
 pub(crate) mod scheduled_events;
 mod stuck_commits;
 pub(crate) mod unapplied;

@@ -7,6 +7,7 @@
 //! Each stage continues only while its requester keeps asking, so an abandoned request changes nothing.
 
 pub(crate) mod primary;
+pub(crate) mod requested;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +15,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use regent_api::ActError;
 use regent_core::preflight::promotion_targets;
+use regent_core::state::Command;
 use regent_core::switchover::Policy;
-use regent_core::{MemberId, Reason};
+use regent_core::{EngineKind, Epoch, MemberId, Reason};
 use regent_proxyapi::DRAIN_BUDGET;
+use serde_json::Value;
 use tokio::time::Instant;
 
+use crate::frontend::backend;
 use crate::operations::peer::{self, Request};
 use crate::server::preflight::Preflight;
 use crate::shared::Shared;
@@ -44,19 +48,45 @@ pub(crate) enum Obstacle {
 }
 
 /// Checks and prepares a switchover that an agent has decided on. After a success sessions may be held, so request it at once.
-pub(crate) async fn check_and_prepare(preflight: &Preflight) -> Result<(), Obstacle> {
-    if let Some(obstacle) = preflight.check_all(None).await {
+pub(crate) async fn check_and_prepare(preflight: &Preflight, to: Option<MemberId>, policy: Policy) -> Result<(), Obstacle> {
+    if let Some(obstacle) = preflight.check_all(to).await {
         return Err(Obstacle::Blocked(obstacle));
     }
-    let (shared, policy) = (&preflight.shared, preflight.shared.switchover_policy());
+    let shared = &preflight.shared;
     let prepared = async {
-        poll_for(shared, None, policy, POLL_WAIT).await?;
+        poll_for(shared, to, policy, POLL_WAIT).await?;
         drain_early(shared, policy).await
     };
     prepared.await.map_err(|error| match error {
         ActError::NotReady(stage) => Obstacle::Preparing(stage),
         other => Obstacle::Aborted(other.to_string()),
     })
+}
+
+/// Requests a switchover that loses no data.
+pub(crate) async fn propose(shared: &Shared, epoch: Epoch, to: Option<MemberId>, reason: &str) -> Result<Value, ActError> {
+    backend::propose(shared, Command::RequestSwitchover { epoch, to, allow_data_loss: false, reason: reason.to_owned() }).await
+}
+
+/// A clause that names the rows that a switchover would discard, or nothing.
+pub(crate) async fn unlogged_warning(shared: &Shared) -> String {
+    let state = shared.state();
+    let tables = match state.primary.as_ref().filter(|_| state.engine() == Some(EngineKind::Postgres)) {
+        Some(primary) if primary.member == shared.me => own_unlogged_tables(shared).await,
+        Some(primary) => {
+            peer::call_other(shared, primary.member, Request::UnloggedTables, 2 * POLL_WAIT).await.unwrap_or_default()
+        }
+        None => Vec::new(),
+    };
+    if tables.is_empty() { String::new() } else { format!(" (a switchover empties the unlogged tables {})", tables.join(", ")) }
+}
+
+/// A warning is not worth a long wait, so the list is empty if the server is slow.
+pub(crate) async fn own_unlogged_tables(shared: &Shared) -> Vec<String> {
+    let Some(administration) = shared.operations.engine.as_ref().and_then(|engine| engine.administration()) else {
+        return Vec::new();
+    };
+    tokio::time::timeout(POLL_WAIT, administration.unlogged_tables(POLL_WAIT)).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 /// Advances the preparation for about `time`. Fails with [`Reason::Preparing`] if it is not complete by then.

@@ -43,6 +43,10 @@ impl Handler {
                     audit::add_parameters(&mut record, path, &body);
                     reply
                 }
+                // The controller repeats this report for as long as a rollout lasts, and the operation's record has its steps.
+                Ok(body) if path == "/operations" && body.starts_with(br#"{"rollout":"#) => {
+                    return self.operate(head, path, query, &body, &record).await;
+                }
                 Ok(body) if path == declared::PATH => {
                     let reply = self.operate(head, path, query, &body, &record).await;
                     // The controller repeats this request to detect drift, which would fill the journal.
@@ -60,7 +64,9 @@ impl Handler {
                         Err(error) => result_reply(Err(error)),
                         Ok(()) if path == "/notifications/test" => result_reply(self.test_notifications(&record).await),
                         Ok(()) if operations::PATHS.contains(&path) => self.operate(head, path, query, &body, &record).await,
-                        Ok(()) => self.apply_change(&head.method, path, &body, query).await,
+                        Ok(()) => {
+                            self.apply_change(&head.method, path, &body, query, record.actor.as_deref().unwrap_or_default()).await
+                        }
                     }
                 }
             },

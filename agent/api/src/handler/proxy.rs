@@ -68,7 +68,7 @@ impl Handler {
     /// Runs a switchover dry run, and adds to its plan the sessions that each proxy would close. The proxies are asked only if
     /// the dry run succeeds, so that retries of a failing dry run do not disturb sessions.
     pub(super) async fn dry_run_with_proxies(&self, action: Action, options: switchover::Options) -> Result<Value, ActError> {
-        let mut plan = self.backend.run_switchover(action, options).await?;
+        let mut plan = self.backend.run_for("", action, options).await?;
         let Some(proxies) = &self.proxies else { return Ok(plan) };
         let surveyed = proxies.backend.survey_for(options).await;
         if plan["keep_sessions"] == true && surveyed.iter().any(|proxy| !proxy.answered || proxy.unmovable > 0) {

@@ -44,6 +44,10 @@ impl BackupSchedule {
         self.is_running
     }
 
+    pub(super) fn record_cancellation(&mut self) {
+        self.is_running = false;
+    }
+
     pub(super) fn record_end(&mut self, succeeded: bool, now: Timestamp) {
         if !std::mem::take(&mut self.is_running) {
             return;

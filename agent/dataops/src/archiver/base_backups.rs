@@ -13,8 +13,7 @@ use regent_core::backup::{BackupStatus, backup_member};
 use regent_core::view::ClusterView;
 use regent_node::config::source::ConfigSource;
 use regent_node::config::{Backup, Config};
-use regent_node::state::backup_status;
-use regent_sys::file::create_shared;
+use regent_node::state::{backup_request, backup_status};
 use regent_sys::fs;
 use tokio::time::Instant;
 
@@ -34,6 +33,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(26 * 3600);
 const REPLICA_GRACE: Duration = Duration::from_secs(1800);
 
 pub(super) struct BaseBackups {
+    config: Config,
     /// Arguments that tell `regent backup` where the configuration is.
     config_args: Vec<OsString>,
     /// The directory shared with the agent.
@@ -64,6 +64,7 @@ impl BaseBackups {
         let own_config = config.clone();
         Self {
             cleanup: thread::spawn(move || crate::scratch::clear_leftovers(&own_config)),
+            config: config.clone(),
             config_args: source.to_args(),
             shared_dir: config.exchange().to_owned(),
             request_file: config.exchange().join(backup_status::REQUEST_FILE),
@@ -91,6 +92,7 @@ impl BaseBackups {
         if !attempt.is_reported {
             let reason = format!("`regent archive` was killed in each of {} attempts: give it more memory", attempt.number);
             status.backup_ended(attempt.started, Some(format!("the last backup failed: {reason}")));
+            attempt.report(&self.shared_dir, Some(reason.clone()));
             self.unrecorded_failure = Some(reason);
             BackupAttempt { is_reported: true, ..attempt }.write(&self.shared_dir);
         }
@@ -98,7 +100,8 @@ impl BaseBackups {
 
     fn repeat_request(&self, attempt: BackupAttempt) {
         if attempt.is_requested
-            && let Err(error) = create_shared(&self.request_file)
+            && backup_request::pending(&self.shared_dir).is_none()
+            && let Err(error) = backup_request::submit(&self.shared_dir, attempt.key)
         {
             tracing::error!(%error, "Cannot repeat the requested backup");
         }
@@ -124,12 +127,13 @@ impl BaseBackups {
     pub(super) async fn tick(&mut self, view: &ClusterView, me: Option<MemberId>, status: &mut StatusWriter) {
         self.reap(status);
         let waits_for_replica = self.waits_for_replica(view, me);
+        let request = self.pending_request();
         // A backup or restore that a user has requested takes priority over a running drill or dump.
-        if self.request_file.exists() || super::restores::is_pending(&self.shared_dir) {
+        if request.is_some() || super::restores::is_pending(&self.shared_dir) {
             self.drills.cancel();
             self.dumps.cancel();
         }
-        if self.running.is_some() || self.polled_at.is_some_and(|at| at.elapsed() < POLL_INTERVAL) {
+        if self.running.is_some() || (request.is_none() && self.polled_at.is_some_and(|at| at.elapsed() < POLL_INTERVAL)) {
             return;
         }
         self.polled_at = Some(Instant::now());
@@ -137,11 +141,10 @@ impl BaseBackups {
         if self.is_busy() {
             return;
         }
-        let asked = self.request_file.exists();
         let [takes_base_backups, runs_drills] =
             self.runs_on_backup_host.map(|on_host| if on_host { self.is_backup_host } else { backup_member(view) == me });
         let is_eligible = me.is_some() && (takes_base_backups || runs_drills) && !self.attempts.is_backing_off(Timestamp::now());
-        if !asked {
+        if request.is_none() {
             let Some(report) = (if is_eligible { primary_status(view).await } else { None }) else { return };
             if !takes_base_backups || !self.attempts.is_due(&report, self.schedule.as_ref(), Timestamp::now()) {
                 if runs_drills {
@@ -156,7 +159,17 @@ impl BaseBackups {
                 return;
             }
         }
-        self.start(asked, status);
+        self.start(request, status);
+    }
+
+    /// The key of the requested backup. It drops a request that was cancelled.
+    fn pending_request(&self) -> Option<u64> {
+        let key = backup_request::pending(&self.shared_dir)?;
+        if !backup_request::is_cancelled(&self.shared_dir, key) {
+            return Some(key);
+        }
+        let _removed = fs::remove_file(&self.request_file);
+        None
     }
 
     fn waits_for_replica(&mut self, view: &ClusterView, me: Option<MemberId>) -> bool {
@@ -167,9 +180,13 @@ impl BaseBackups {
         me == view.primary && has_replicas && self.replica_available_at.elapsed() < REPLICA_GRACE
     }
 
-    fn start(&mut self, asked: bool, status: &mut StatusWriter) {
-        let attempt = BackupAttempt::begin(&self.shared_dir, asked, Timestamp::now());
-        let _removed = fs::remove_file(&self.request_file);
+    fn start(&mut self, request: Option<u64>, status: &mut StatusWriter) {
+        let _stale = fs::remove_file(self.shared_dir.join(backup_request::HEARTBEAT_FILE));
+        let (attempt, asked) = (BackupAttempt::begin(&self.shared_dir, request, Timestamp::now()), request.is_some());
+        // A request that has arrived meanwhile gets its own backup.
+        if asked && backup_request::pending(&self.shared_dir) == request {
+            let _removed = fs::remove_file(&self.request_file);
+        }
         let _manual_run_failure = report::take_failure(&self.shared_dir);
         let binary = regent_node::own_binary::path();
         match Command::new(binary).arg("backup").args(&self.config_args).spawn() {
@@ -180,22 +197,25 @@ impl BaseBackups {
                 status.set_activity("taking a base backup");
             }
             Err(error) => {
+                let failure = Some(format!("cannot start `regent backup`: {error}"));
+                attempt.report(&self.shared_dir, failure.clone());
                 BackupAttempt::end(&self.shared_dir);
-                status.backup_ended(attempt.started, Some(format!("cannot start `regent backup`: {error}")));
+                status.backup_ended(attempt.started, failure);
             }
         }
     }
 
     fn reap(&mut self, status: &mut StatusWriter) {
         let Some((child, heartbeat, attempt)) = &mut self.running else { return };
-        let started = attempt.started;
+        let (attempt, is_cancelled) = (*attempt, attempt.is_cancelled(&self.shared_dir));
         let failure = match child.try_wait() {
-            Ok(None) if heartbeat.stalled_for() < STALL_TIMEOUT => return,
+            Ok(None) if !is_cancelled && heartbeat.stalled_for() < STALL_TIMEOUT => return,
             Ok(None) => {
                 terminate(child);
                 return;
             }
             Ok(Some(exit)) if exit.success() => None,
+            Ok(Some(_)) if is_cancelled => return self.forget_cancelled(status),
             Ok(Some(exit)) => {
                 let reason = report::take_failure(&self.shared_dir).unwrap_or_else(|| {
                     self.unrecorded_failure = self.attempts.is_running().then(|| exit.to_string());
@@ -206,19 +226,31 @@ impl BaseBackups {
             Err(error) => Some(error.to_string()),
         };
         self.running = None;
+        attempt.report(&self.shared_dir, failure.clone());
         BackupAttempt::end(&self.shared_dir);
         status.set_activity("");
         status.add_requests(report::take_requests(&self.request_file));
         let is_current = self.attempts.is_running();
         self.attempts.record_end(failure.is_none(), Timestamp::now());
-        status.backup_ended(started, failure.filter(|_| is_current));
+        status.backup_ended(attempt.started, failure.filter(|_| is_current));
+    }
+
+    /// A cancelled backup is neither a success nor a failure.
+    fn forget_cancelled(&mut self, status: &mut StatusWriter) {
+        self.running = None;
+        BackupAttempt::end(&self.shared_dir);
+        self.attempts.record_cancellation();
+        status.set_activity("");
+        let config = self.config.clone();
+        self.cleanup = thread::spawn(move || crate::scratch::clear_leftovers(&config));
     }
 
     pub(super) fn stop(&mut self) {
         if let Some((mut child, _, attempt)) = self.running.take() {
             terminate(&child);
-            if !child.wait().is_ok_and(|exit| exit.success()) {
-                self.repeat_request(attempt);
+            match child.wait().is_ok_and(|exit| exit.success()) {
+                true => attempt.report(&self.shared_dir, None),
+                false => self.repeat_request(attempt),
             }
             BackupAttempt::end(&self.shared_dir);
         }

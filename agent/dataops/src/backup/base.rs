@@ -52,12 +52,17 @@ pub(crate) async fn create(config: &Config, me: MemberId, donor: &Donor, history
     let copies = [scratch.clone(), with_suffix(&scratch, ".new")];
     let id = OnceLock::new();
     let upload = Box::pin(async {
+        heartbeat.beat("copying the database");
         fetch_copy(&server, (config, me), donor, (&scratch, &budget)).await?;
+        heartbeat.beat("checking the copy");
         check_and_upload(&server, config, (history, &id), &scratch, &heartbeat).await
     });
     let stored = budget.guard(heartbeat.beat_during(&copies, upload)).await;
     let verified = match &stored {
-        Ok(base) => heartbeat.beat_during(&copies, Box::pin(verify(&server, history, base, &budget))).await,
+        Ok(base) => {
+            heartbeat.beat("verifying the uploaded backup");
+            heartbeat.beat_during(&copies, Box::pin(verify(&server, history, base, &budget))).await
+        }
         Err(_) => Ok(()),
     };
     let removed = remove(server, &scratch, data).await;
@@ -121,7 +126,7 @@ async fn check_and_upload(
     };
     let phase = ProgressReport::new("uploading the backup");
     let on_progress = &|progress| {
-        heartbeat.beat();
+        heartbeat.uploaded(progress);
         phase.update(progress);
     };
     let base = if config.backup.as_ref().is_some_and(|backup| backup.full_every_days.is_some()) {

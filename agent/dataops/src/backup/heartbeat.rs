@@ -1,17 +1,17 @@
-//! The backup heartbeat. The backup process touches a file as it makes progress, and its parent ends it only after a long stall.
+//! The backup heartbeat. The backup process writes its progress to a file, and its parent ends it only after a long stall.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use regent_archive::Progress;
+use regent_node::state::backup_request::HEARTBEAT_FILE as FILE;
 use regent_supervisor::used_bytes;
 use regent_sys::fs;
 use tokio::time::{Instant, sleep};
 
-/// In the directory that the agent and the archiver share ([`regent_node::state::exchange`]).
-const FILE: &str = "backup.alive";
-const MIN_INTERVAL: Duration = Duration::from_secs(10);
+const MIN_INTERVAL: Duration = Duration::from_secs(2);
 const SIZE_POLL: Duration = Duration::from_secs(60);
 
 /// Written by the backup process.
@@ -32,15 +32,19 @@ impl Heartbeat {
         Self { file: directory.join(FILE), last_beat: Mutex::default() }
     }
 
-    /// Signals progress.
-    pub(crate) fn beat(&self) {
-        let mut last = self.last_beat.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.is_some_and(|at| at.elapsed() < MIN_INTERVAL) {
-            return;
+    /// Rate-limited.
+    pub(crate) fn uploaded(&self, Progress { done, total }: Progress) {
+        let last = *self.last_beat.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.is_none_or(|at| at.elapsed() >= MIN_INTERVAL) {
+            self.beat(&format!("uploaded {} of {} MB", done / 1_000_000, total.max(done) / 1_000_000));
         }
-        *last = Some(Instant::now());
+    }
+
+    /// The agent shows `step` as the progress of a requested backup.
+    pub(crate) fn beat(&self, step: &str) {
+        *self.last_beat.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         // Not fatal: the backup only reaches the stall timeout sooner.
-        if let Err(error) = regent_sys::file::write_shared(&self.file, std::process::id().to_string()) {
+        if let Err(error) = regent_sys::file::write_shared(&self.file, step) {
             tracing::debug!(%error, "Cannot write the backup heartbeat");
         }
     }
@@ -62,7 +66,7 @@ impl Heartbeat {
             let size = tokio::task::spawn_blocking(size).await.unwrap_or(before);
             if size != before {
                 before = size;
-                self.beat();
+                self.beat(&format!("working on a local copy of {} MB", size / 1_000_000));
             }
         }
     }
@@ -99,7 +103,7 @@ mod tests {
         let second = Duration::from_secs(1);
         monitor.last_progress -= second;
         assert!(monitor.stalled_for() >= second);
-        heartbeat.beat();
+        heartbeat.beat("copying");
         assert!(monitor.stalled_for() < second);
     }
 }

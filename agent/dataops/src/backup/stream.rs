@@ -41,7 +41,7 @@ struct StreamedBackup {
 pub(super) async fn create(config: &Config, me: MemberId, donor: &Donor, history: &BackupHistory) -> anyhow::Result<BaseId> {
     let (heartbeat, report) = (Heartbeat::of(config.exchange()), ProgressReport::new("uploading the backup"));
     let on_progress = |progress| {
-        heartbeat.beat();
+        heartbeat.uploaded(progress);
         report.update(progress);
     };
     let (sink, upload) = history.begin_upload(&config.upload_options()).await?;

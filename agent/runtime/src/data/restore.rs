@@ -5,138 +5,90 @@
 //!           ──► this member is or becomes primary ──► Raft commit ──► swap the data ──► it serves, the others reclone
 //! ```
 //!
-//! Progress is stored in a file, so a restarted agent resumes.
+//! The operation's record in Raft decides whether it may go on. The member's job file has what only this member needs to resume.
 
-use std::path::Path;
+mod archiver;
+mod job;
+mod run;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+pub(crate) use archiver::{is_archiver_running, new_request, run_in_archiver_while};
+use job::RestoreJob;
+pub(crate) use job::status;
 use regent_api::ActError;
-use regent_core::backup::{RestoreAction, RestoreOptions, RestoreStatus, UpgradeStep};
-use regent_core::restore::{self, Next, Swap, Ticket};
-use regent_core::state::{Applied, Command, Phase};
+use regent_core::backup::{RestoreAction, RestoreOptions, UpgradeStep};
+use regent_core::operation::{Kind, Operation, OperationLog, Status};
+use regent_core::restore;
 use regent_core::view::ClusterView;
-use regent_core::{ClusterState, Reason, retry};
-use regent_node::clock;
 use regent_node::state::backup_status;
-use regent_node::state::exchange::PROGRESS_FILE;
-use regent_node::state::restore_request::{RestoreRequest, RestoreResult};
-use regent_sys::file::write_private;
-use regent_sys::fs;
-use serde::{Deserialize, Serialize};
+use regent_node::state::restore_request::RestoreRequest;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::upgrade;
+use crate::operations::record::{self, Progress, RecordError};
+use crate::operations::{blocking, requests};
 use crate::server::preflight::Preflight;
 use crate::shared::Shared;
-use crate::switchover::ABANDONED_AFTER;
 
 /// How long an API request waits for the archiver.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
-const FAST_POLL: Duration = Duration::from_millis(50);
-const SLOW_POLL: Duration = Duration::from_millis(500);
-/// An archiver that has not reported for this long is considered down.
-const ARCHIVER_STALE_MS: u64 = 60_000;
-/// After this, a proposal's outcome is unknown.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long this member tries to become primary once the restored data are ready. An operator can cancel earlier.
-const PROMOTION_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Time for all live members to report to a new Raft leader. Each change of primary moves the leadership.
-const REPORT_GRACE: Duration = Duration::from_secs(10);
-/// The data swap is cancelled after this.
-const SWAP_TIMEOUT: Duration = Duration::from_secs(1800);
+/// How long a request waits for this member's job to follow the end of its record.
+const JOB_END_TIMEOUT: Duration = Duration::from_secs(2);
+const STARTED_MESSAGE: &str = "started: GET /restore shows the progress";
 
 /// Serializes API requests. The archiver has one request file, so a concurrent request would overwrite it. Holds the check that
 /// outlasted the last request, and when that request was answered.
 static REQUEST_LOCK: Mutex<Option<(RestoreRequest, Instant)>> = Mutex::const_new(None);
-/// Serializes cancelling a restore with proposing its data swap.
-static CANCEL_LOCK: Mutex<()> = Mutex::const_new(());
-
-/// The durable progress of a restore.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-struct RestoreJob {
-    /// The ID of the request to the archiver.
-    id: u64,
-    /// That request, because its own file does not survive a power failure. `None` for a rollback, and from an older agent.
-    request: Option<RestoreRequest>,
-    /// A description of the recovery target.
-    #[serde(rename = "wish")]
-    target: String,
-    /// The job is a `restore --undo`, which swaps the data from before the last restore back in.
-    #[serde(rename = "back")]
-    is_undo: bool,
-    /// How many data swaps the cluster had committed when this one was proposed. `None` until then.
-    #[serde(rename = "since")]
-    prior_swaps: Option<u64>,
-    /// The number that identifies the cluster's data after a successful restore.
-    #[serde(rename = "life")]
-    incarnation: u64,
-    /// An upgrade of a copy only, which leaves the cluster unchanged.
-    #[serde(rename = "rehearses")]
-    is_rehearsal: bool,
-    /// The time limit of a major upgrade. `None` for any other job.
-    #[serde(rename = "limit_s")]
-    upgrade_limit_s: Option<u32>,
-    /// Unix time of the data swap.
-    #[serde(rename = "exchanged_ms")]
-    swapped_ms: Option<u64>,
-    /// The switchovers requested so far. Stored, so that the retry limit holds across agent restarts.
-    #[serde(rename = "switchovers")]
-    switchover_attempts: u32,
-    /// Why the next switchover is not requested yet.
-    blocker: String,
-    #[serde(rename = "over")]
-    finished: bool,
-    error: String,
-    /// Unix time.
-    ended_ms: u64,
-}
-
-/// The status of the last restore, or `None` if none was ever requested. Blocking I/O.
-pub(crate) fn status(agent_dir: &Path, exchange: &Path) -> Option<RestoreStatus> {
-    let job = RestoreJob::read(agent_dir)?;
-    let waiting = format!("waiting to switch over to this member: {}", job.blocker);
-    let doing = match (job.finished, job.prior_swaps) {
-        (true, _) => "",
-        (false, None) if job.is_rehearsal => "upgrading a copy of the data; the cluster stays online",
-        (false, None) if RestoreResult::outcome(exchange, job.id).is_none() && !job.is_undo => match job.upgrade_limit_s {
-            Some(_) => "copying the data; the cluster stays online",
-            None => "restoring the backup; the cluster stays online",
-        },
-        (false, None) if !job.blocker.is_empty() => &waiting,
-        (false, None) => "promoting this member",
-        (false, Some(_)) if job.upgrade_limit_s.is_some() => "upgrading the data",
-        (false, Some(_)) => "swapping the data directories",
-    };
-    // A backup status from before the swap cannot show whether pre-restore data exist, so assume that they do.
-    let is_stale = |at_ms: u64| job.swapped_ms.is_some_and(|swapped| at_ms <= swapped);
-    let kept = backup_status::read(exchange).is_some_and(|backup| backup.kept || is_stale(backup.at_ms));
-    let upgrade = match (job.is_rehearsal, job.upgrade_limit_s) {
-        (true, _) => Some(UpgradeStep::Rehearse),
-        (false, limit_s) => limit_s.map(|_| UpgradeStep::Begin),
-    };
-    let (doing, output, rehearsal) = (doing.to_owned(), RestoreResult::output(exchange), backup_status::rehearsal(exchange));
-    let id = job.id.to_string();
-    let RestoreJob { target, finished: over, error, ended_ms, .. } = job;
-    Some(RestoreStatus { id, wish: target, doing, over, error, ended_ms, said: output, kept, upgrade, rehearsal })
-}
 
 /// Starts a restore or its dry run, from the given backup history or the cluster's own.
 pub(crate) async fn start(
     preflight: &Preflight,
     cluster: &ClusterView,
     (target, history_id, options): (&RestoreAction, Option<String>, RestoreOptions),
-    dry_run: bool,
+    (dry_run, actor): (bool, &str),
 ) -> Result<Value, ActError> {
     let shared = &preflight.shared;
-    let is_done_or_undo = matches!(target, RestoreAction::Undo | RestoreAction::Done);
-    if (history_id.is_some() || options != RestoreOptions::default())
-        && (is_done_or_undo || matches!(target, RestoreAction::Upgrade(_)))
+    let request = RestoreRequest { founding: history_id, options, ..new_request(shared, Some(target.clone()), false) };
+    check_options(shared, &request, dry_run)?;
+    let Ok(mut unfinished) = timeout(REPLY_TIMEOUT, REQUEST_LOCK.lock()).await else {
+        return Err(ActError::Unavailable("this member is handling another restore request: try again".to_owned()));
+    };
+    // A plan and the deletion of old data need no quorum.
+    let is_local = dry_run || *target == RestoreAction::Done;
+    let log = if is_local { record::local(shared) } else { record::current(shared).await? };
+    if *target == RestoreAction::Undo
+        && let Some(running) = log.running().find(|operation| operation.kind.is_restore())
     {
+        return undo_running(shared, running, actor).await;
+    }
+    let job = new_job(shared, target, &request);
+    // Like a rehearsal, a plan and `--done` leave the servers alone.
+    check_overlap(shared, &log, if is_local { Kind::Rehearsal } else { job.kind() }).await?;
+    validate(shared, cluster, target).await?;
+    upgrade::validate(shared, cluster, target)?;
+    let is_done_or_undo = matches!(target, RestoreAction::Undo | RestoreAction::Done);
+    let precheck = RestoreRequest { id: regent_node::random::number(), dry_run: !is_done_or_undo, ..request };
+    let output = match archiver::run_in_archiver(shared, precheck, &mut unfinished).await {
+        // A timeout counts as success: the deletion continues in the background, and the data are already inaccessible.
+        Err(ActError::Unavailable(_)) if *target == RestoreAction::Done => "deleting the pre-restore data".to_owned(),
+        output => output?,
+    };
+    if is_local {
+        return Ok(json!({ "message": output }));
+    }
+    let (id, operation) = (job.id.to_string(), begin(preflight, job, actor).await?);
+    Ok(json!({ "message": output, "result": STARTED_MESSAGE, "id": id, "operation": operation }))
+}
+
+fn check_options(shared: &Shared, request: &RestoreRequest, dry_run: bool) -> Result<(), ActError> {
+    let is_done_or_undo = matches!(request.to, Some(RestoreAction::Undo | RestoreAction::Done));
+    let has_options = request.options != RestoreOptions::default();
+    if (request.founding.is_some() || has_options) && (is_done_or_undo || matches!(request.to, Some(RestoreAction::Upgrade(_)))) {
         return Err(ActError::Invalid(
             "--done, --undo and an upgrade do not read the backup repository: omit --backup-history, --backup, \
              --hold-events and --skip-transaction"
@@ -146,74 +98,107 @@ pub(crate) async fn start(
     if is_done_or_undo && dry_run {
         return Err(ActError::Invalid("--done and --undo have no dry run: nothing was done".to_owned()));
     }
-    let Ok(mut unfinished) = timeout(REPLY_TIMEOUT, REQUEST_LOCK.lock()).await else {
-        return Err(ActError::Unavailable("this member is handling another restore request: try again".to_owned()));
-    };
-    match RestoreJob::read(&shared.agent_dir).filter(|job| !job.finished) {
-        Some(_) if *target == RestoreAction::Undo => return cancel(shared).await,
-        Some(_) => return Err(ActError::Conflict("a restore is under way: GET /restore shows its progress".to_owned())),
-        None => validate(shared, cluster, target)?,
-    }
     // Refuse options that an older archiver would ignore. Such an archiver is recognized by a status without a member name.
-    if options != RestoreOptions::default()
-        && backup_status::read(&shared.exchange_dir).is_some_and(|status| status.member.is_empty())
-    {
+    if has_options && backup_status::read(&shared.exchange_dir).is_some_and(|status| status.member.is_empty()) {
         return Err(ActError::Conflict("this `regent archive` is too old for --backup and --hold-events: restart it".to_owned()));
     }
-    upgrade::validate(shared, cluster, target)?;
-    let precheck = RestoreRequest {
-        founding: history_id.clone(),
-        options: options.clone(),
-        ..new_request(shared, Some(target.clone()), !is_done_or_undo)
-    };
-    let output = match run_in_archiver(shared, precheck, &mut unfinished).await {
-        // A timeout counts as success: the deletion continues in the background, and the data are already inaccessible.
-        Err(ActError::Unavailable(_)) if *target == RestoreAction::Done => "deleting the pre-restore data".to_owned(),
-        output => output?,
-    };
-    if dry_run || *target == RestoreAction::Done {
-        return Ok(json!({ "message": output }));
-    }
-    let request = RestoreRequest { founding: history_id, options, ..new_request(shared, Some(target.clone()), false) };
-    let is_undo = *target == RestoreAction::Undo;
-    let (limit_s, is_rehearsal) =
-        (upgrade::time_limit_s(shared, target), *target == RestoreAction::Upgrade(UpgradeStep::Rehearse));
-    let job = RestoreJob {
-        id: request.id,
-        target: describe(target),
-        is_undo,
-        upgrade_limit_s: limit_s,
-        is_rehearsal,
-        request: (!is_undo).then(|| request.clone()),
-        ..RestoreJob::default()
-    };
-    if !is_undo {
-        submit(shared, &request).map_err(ActError::Conflict)?;
-    }
-    // The job comes last, because the next agent would resume it although this request has failed.
-    job.write(shared).inspect_err(|_| discard_copy(shared)).map_err(ActError::Conflict)?;
-    let id = job.id.to_string();
-    spawn(preflight.clone(), job);
-    Ok(json!({ "message": output, "result": "started: GET /restore shows the progress", "id": id }))
+    Ok(())
 }
 
-pub(crate) fn new_request(shared: &Shared, to: Option<RestoreAction>, dry_run: bool) -> RestoreRequest {
-    RestoreRequest {
-        id: regent_node::random::number(),
-        to,
-        founding: None,
-        options: RestoreOptions::default(),
-        dry_run,
-        system_id: shared.state().system_id.clone(),
+/// The archiver works on one request, so even a plan must wait for this member's job.
+async fn check_overlap(shared: &Shared, log: &OperationLog, kind: Kind) -> Result<(), ActError> {
+    log.admit(kind).map_err(RecordError::from)?;
+    match await_job_end(shared).await {
+        true => Ok(()),
+        false => Err(ActError::Conflict("a restore is under way: GET /restore shows its progress".to_owned())),
     }
+}
+
+/// Returns whether this member has no unfinished job within [`JOB_END_TIMEOUT`].
+async fn await_job_end(shared: &Shared) -> bool {
+    let ended = async {
+        while RestoreJob::read(&shared.agent_dir).is_some_and(|job| !job.finished) {
+            sleep(JOB_END_TIMEOUT / 40).await;
+        }
+    };
+    timeout(JOB_END_TIMEOUT, ended).await.is_ok()
+}
+
+/// `--undo` cancels a running restore or upgrade, on whichever member. If that is an undo itself, the request is a repetition.
+async fn undo_running(shared: &Arc<Shared>, running: &Operation, actor: &str) -> Result<Value, ActError> {
+    let (id, is_own) = (running.key.to_string(), running.member == Some(shared.me));
+    if running.kind == Kind::Undo && is_own {
+        return Ok(json!({ "message": "the undo is running", "result": STARTED_MESSAGE, "id": id, "operation": running.id }));
+    }
+    if running.kind == Kind::Undo {
+        return Err(ActError::Conflict(format!("the undo is running: see `regentctl operations follow {}`", running.id)));
+    }
+    requests::cancel(shared, running, actor).await?;
+    let _reported_later = !is_own || await_job_end(shared).await;
+    let what = if running.kind == Kind::Upgrade { "the upgrade" } else { "the running restore" };
+    Ok(json!({ "message": format!("{what} is cancelled: the cluster's data are unchanged"), "id": id, "operation": running.id }))
+}
+
+fn new_job(shared: &Shared, target: &RestoreAction, request: &RestoreRequest) -> RestoreJob {
+    let is_undo = *target == RestoreAction::Undo;
+    RestoreJob {
+        id: request.id,
+        is_recorded: true,
+        target: describe(target),
+        is_undo,
+        upgrade_limit_s: upgrade::time_limit_s(shared, target),
+        is_rehearsal: *target == RestoreAction::Upgrade(UpgradeStep::Rehearse),
+        request: (!is_undo).then(|| request.clone()),
+        ..RestoreJob::default()
+    }
+}
+
+/// Returns the operation's ID.
+async fn begin(preflight: &Preflight, job: RestoreJob, actor: &str) -> Result<u64, ActError> {
+    let shared = &preflight.shared;
+    let id = record::begin(shared, &job.operation(shared, actor)).await?;
+    // The job comes last, because the next agent would resume it although this request has failed.
+    let submitted = job.request.iter().try_for_each(|request| archiver::submit(shared, request));
+    if let Err(error) = submitted.and_then(|()| job.write(shared)) {
+        job.request.iter().for_each(|_| archiver::discard_copy(shared));
+        record::end(shared, job.id, Status::Failed, &error).await;
+        return Err(ActError::Conflict(error));
+    }
+    run::spawn(preflight.clone(), job);
+    Ok(id)
 }
 
 /// Resumes a restore that the previous agent process started.
 pub(crate) fn resume(preflight: Preflight) {
     if let Some(job) = RestoreJob::read(&preflight.shared.agent_dir).filter(|job| !job.finished) {
         tracing::info!(wish = job.target, "Resuming a restore");
-        spawn(preflight, job);
+        run::spawn(preflight, job);
     }
+}
+
+/// What this member's job says about the operation with this key.
+pub(crate) async fn progress(shared: &Shared, key: u64) -> Option<Progress> {
+    // A request holds the lock from before the record until after the job is written.
+    let is_starting = REQUEST_LOCK.try_lock().is_err();
+    let (agent_dir, exchange) = (shared.agent_dir.clone(), shared.exchange_dir.clone());
+    let found = blocking(move || Ok(status(&agent_dir, &exchange))).await.ok()?;
+    let Some(status) = found.filter(|status| status.id == key.to_string()) else {
+        return (!is_starting).then(|| Progress::Ended(Status::Failed, "its request was interrupted: repeat it".to_owned()));
+    };
+    let detail = status.said.lines().next_back().map(|line| format!(" ({line})")).unwrap_or_default();
+    Some(match status.over {
+        true => {
+            let (status, reason) = outcome(&status.error);
+            Progress::Ended(status, reason)
+        }
+        false if is_archiver_running(shared).await => Progress::Working(status.doing + &detail),
+        false => Progress::Waiting(format!("{}, but `regent archive` is not running", status.doing)),
+    })
+}
+
+/// The record's outcome for a job that has ended with `error`, or with none.
+fn outcome(error: &str) -> (Status, String) {
+    if error.is_empty() { (Status::Done, "it is complete".to_owned()) } else { (Status::Failed, error.to_owned()) }
 }
 
 fn describe(target: &RestoreAction) -> String {
@@ -229,13 +214,12 @@ fn describe(target: &RestoreAction) -> String {
 }
 
 /// Checks the preconditions common to all recovery targets.
-fn validate(shared: &Shared, cluster: &ClusterView, target: &RestoreAction) -> Result<(), ActError> {
+async fn validate(shared: &Shared, cluster: &ClusterView, target: &RestoreAction) -> Result<(), ActError> {
     let refuse = |reason: &str| Err(ActError::Conflict(reason.to_owned()));
     if shared.host.get().is_none() {
         return refuse("a witness has no database: restore on another member");
     }
-    let backup = backup_status::read(&shared.exchange_dir);
-    if backup.is_none_or(|backup| clock::wall_ms().saturating_sub(backup.at_ms) > ARCHIVER_STALE_MS) {
+    if !is_archiver_running(shared).await {
         return refuse("`regent archive` is not running on this member: it holds the keys of the backup repository");
     }
     if !shared.can_swap_data.load(Ordering::Relaxed) {
@@ -246,272 +230,4 @@ fn validate(shared: &Shared, cluster: &ClusterView, target: &RestoreAction) -> R
     let reporting: Vec<_> = cluster.members.iter().filter(|member| member.age_ms.is_some()).cloned().collect();
     upgrade::check_agents(&reporting, false)?;
     restore::obstacle(&shared.state(), shared.me, target).map_or(Ok(()), refuse)
-}
-
-/// Has the archiver run `regent restore`, and returns the output. A repeated request waits for the `unfinished` one.
-async fn run_in_archiver(
-    shared: &Shared,
-    request: RestoreRequest,
-    unfinished: &mut Option<(RestoreRequest, Instant)>,
-) -> Result<String, ActError> {
-    let is_repeated = |(last, at): &(RestoreRequest, Instant)| {
-        at.elapsed() < ABANDONED_AFTER && *last == RestoreRequest { id: last.id, ..request.clone() } && !is_lost(shared, last)
-    };
-    let request = match unfinished.take().filter(is_repeated) {
-        Some((last, _)) => last,
-        None => submit(shared, &request).map(|()| request).map_err(ActError::Conflict)?,
-    };
-    let deadline = Instant::now() + REPLY_TIMEOUT;
-    if let Some(output) = await_output(shared, &request, || Instant::now() < deadline).await.map_err(ActError::Conflict)? {
-        return Ok(output);
-    }
-    *unfinished = Some((request, Instant::now()));
-    Err(ActError::Unavailable(Reason::Preparing.tag("`regent archive` is still planning: repeat the request")))
-}
-
-/// Like [`run_in_archiver`], but waits as long as `keep_waiting` holds. Returns `None` if the command is still running.
-pub(crate) async fn run_in_archiver_while(
-    shared: &Shared,
-    request: &RestoreRequest,
-    keep_waiting: impl Fn() -> bool,
-) -> Result<Option<String>, String> {
-    submit(shared, request)?;
-    await_output(shared, request, keep_waiting).await
-}
-
-fn submit(shared: &Shared, request: &RestoreRequest) -> Result<(), String> {
-    request.submit(&shared.exchange_dir).map_err(|error| format!("cannot send the request to `regent archive`: {error}"))
-}
-
-/// Whether the archiver has neither `request` nor its result. It writes the result before it removes the request.
-fn is_lost(shared: &Shared, request: &RestoreRequest) -> bool {
-    RestoreRequest::read(&shared.exchange_dir).is_none_or(|pending| pending.id != request.id)
-        && RestoreResult::outcome(&shared.exchange_dir, request.id).is_none()
-}
-
-async fn await_output(
-    shared: &Shared,
-    request: &RestoreRequest,
-    keep_waiting: impl Fn() -> bool,
-) -> Result<Option<String>, String> {
-    while keep_waiting() {
-        match RestoreResult::outcome(&shared.exchange_dir, request.id) {
-            Some(true) => return Ok(Some(RestoreResult::output(&shared.exchange_dir))),
-            Some(false) => return Err(last_line(&RestoreResult::output(&shared.exchange_dir))),
-            None => sleep(FAST_POLL).await,
-        }
-    }
-    Ok(None)
-}
-
-/// Cancels a restore or upgrade that has not changed the cluster's data yet.
-async fn cancel(shared: &Arc<Shared>) -> Result<Value, ActError> {
-    let guard = CANCEL_LOCK.lock().await;
-    let job = RestoreJob::read(&shared.agent_dir).filter(|job| !job.finished);
-    if job.as_ref().is_some_and(|job| job.prior_swaps.is_some()) && restore::is_upgrade_due(&shared.state(), shared.me) {
-        return upgrade::cancel(shared).await;
-    }
-    let job = job.filter(|job| job.prior_swaps.is_none());
-    let job = job.ok_or_else(|| ActError::Conflict("the data directories are being swapped: try again afterwards".to_owned()))?;
-    let (id, error) = (job.id.to_string(), regent_journal::Restore::CANCELLED.to_owned());
-    RestoreJob { finished: true, error, ended_ms: clock::wall_ms(), ..job }.write(shared).map_err(ActError::Conflict)?;
-    drop(guard);
-    discard_copy(shared);
-    Ok(json!({ "message": "the running restore is cancelled: the cluster's data are unchanged", "id": id }))
-}
-
-/// Has the archiver remove the restored copy.
-fn discard_copy(shared: &Shared) {
-    if let Err(error) = new_request(shared, None, false).submit(&shared.exchange_dir) {
-        tracing::warn!(%error, "Cannot remove the restored copy; it remains until the next restore");
-    }
-}
-
-fn spawn(preflight: Preflight, job: RestoreJob) {
-    let shared = Arc::clone(&preflight.shared);
-    crate::task::spawn(async move {
-        let id = job.id;
-        let result = run_job(&preflight, job).await;
-        let Some(job) = RestoreJob::read(&shared.agent_dir).filter(|job| job.id == id && !job.finished) else { return };
-        let error = result.err().unwrap_or_default();
-        tracing::info!(wish = job.target, error, "Restore ended");
-        if !error.is_empty() && !job.is_undo {
-            discard_copy(&shared);
-        }
-        let ended_ms = clock::wall_ms();
-        let swapped_ms = job.prior_swaps.filter(|_| error.is_empty()).map(|_| ended_ms);
-        if let Err(error) = (RestoreJob { finished: true, swapped_ms, error, ended_ms, ..job }).write(&shared) {
-            tracing::error!(error, "Cannot record the end of the restore");
-        }
-    });
-}
-
-async fn run_job(preflight: &Preflight, mut job: RestoreJob) -> Result<(), String> {
-    let shared = &*preflight.shared;
-    if let Some(request) = job.request.as_ref().filter(|request| job.prior_swaps.is_none() && is_lost(shared, request)) {
-        let _guard = CANCEL_LOCK.lock().await;
-        if job.is_active(shared) {
-            submit(shared, request)?;
-        }
-    }
-    while !job.is_undo && job.prior_swaps.is_none() {
-        match RestoreResult::outcome(&shared.exchange_dir, job.id) {
-            Some(true) => break,
-            Some(false) => return Err(last_line(&RestoreResult::output(&shared.exchange_dir))),
-            None => sleep(SLOW_POLL).await,
-        }
-        if !job.is_active(shared) {
-            return Ok(());
-        }
-    }
-    if job.is_rehearsal {
-        return Ok(());
-    }
-    if job.prior_swaps.is_none() {
-        become_primary(preflight, &mut job).await?;
-        let _guard = CANCEL_LOCK.lock().await;
-        if !job.is_active(shared) {
-            return Ok(());
-        }
-        let ticket = job.swap(shared).ticket(&shared.state()).ok_or("this member has no pre-restore data")?;
-        (job.prior_swaps, job.incarnation) = (Some(ticket.since), ticket.life);
-        job.write(shared)?;
-    }
-    swap_data(shared, &job).await
-}
-
-fn last_line(output: &str) -> String {
-    output.lines().last().unwrap_or("`regent restore` failed without an error message").to_owned()
-}
-
-/// Makes this member primary, so that the pre-restore data that it retains include all writes. Also checks that all agents can
-/// read the Raft command that swaps the data directories.
-async fn become_primary(preflight: &Preflight, job: &mut RestoreJob) -> Result<(), String> {
-    let shared = &*preflight.shared;
-    let mut requested_at = Instant::now();
-    let deadline = Instant::now() + PROMOTION_TIMEOUT;
-    let (mut reason, mut ready_since): (_, Option<Instant>) = (String::new(), None);
-    while Instant::now() < deadline {
-        let cluster = shared.state();
-        let next = job.swap(shared).become_primary(&cluster);
-        let is_ready = next == Next::Done;
-        if (is_ready && job.is_undo) || !job.is_active(shared) {
-            return Ok(());
-        }
-        if is_ready {
-            // Check the agents' versions again: restoring may have taken hours, and an older agent may have started meanwhile.
-            let grace_over = ready_since.get_or_insert_with(Instant::now).elapsed() > REPORT_GRACE;
-            match upgrade::recheck_agents(shared, job.upgrade_limit_s.is_some(), grace_over).await {
-                Ok(()) => return Ok(()),
-                Err(ActError::Conflict(message)) if grace_over => return Err(message),
-                Err(error) => reason = error.to_string(),
-            }
-        } else if let (Next::Propose(command), Some(Phase::Serving)) = (next, cluster.phase_of(cluster.epoch)) {
-            let blocker = switchover_blocker(preflight, &cluster, job.switchover_attempts, requested_at.elapsed()).await?;
-            let _guard = CANCEL_LOCK.lock().await;
-            if !job.is_active(shared) {
-                return Ok(());
-            }
-            job.note_switchover(shared, blocker.as_deref())?;
-            reason = match blocker {
-                Some(blocker) => blocker,
-                None => {
-                    requested_at = Instant::now();
-                    shared
-                        .consensus()
-                        .propose(*command, PROPOSE_TIMEOUT)
-                        .await
-                        .err()
-                        .map(|error| error.to_string())
-                        .unwrap_or_default()
-                }
-            };
-        }
-        sleep(SLOW_POLL).await;
-    }
-    Err(format!("this member could not switch to the new data within an hour: {reason}"))
-}
-
-/// Why the next switchover must wait. `elapsed` is the time since the last attempt. Fails if `attempts` has reached the retry
-/// limit.
-async fn switchover_blocker(
-    preflight: &Preflight,
-    state: &ClusterState,
-    attempts: u32,
-    elapsed: Duration,
-) -> Result<Option<String>, String> {
-    let last = state.history.back().map_or("", |entry| &entry.why);
-    match retry::SWITCHOVER.pause(attempts) {
-        None => Err(Reason::RetryLimitReached.tag(format!(
-            "{attempts} switchovers to this member failed ({last}). The cluster's data are unchanged: run `regentctl switchover \
-             --to {}`, then repeat the command",
-            preflight.shared.me
-        ))),
-        Some(pause) if elapsed < pause => {
-            Ok(Some(format!("attempt {attempts} failed ({last}); pausing for {} s", pause.as_secs())))
-        }
-        Some(_) => Ok(preflight.check_all(Some(preflight.shared.me)).await),
-    }
-}
-
-/// Commits the data swap through Raft and waits for the member to execute it ([`regent_core::state::Restoring`]).
-async fn swap_data(shared: &Shared, job: &RestoreJob) -> Result<(), String> {
-    let (swap, ticket) = (job.swap(shared), Ticket { since: job.prior_swaps.unwrap_or_default(), life: job.incarnation });
-    let deadline = Instant::now() + SWAP_TIMEOUT + Duration::from_secs(job.upgrade_limit_s.unwrap_or(0).into());
-    let mut reason = String::new();
-    while Instant::now() < deadline {
-        match swap.advance(&shared.state(), ticket) {
-            Next::Wait => {}
-            Next::Done => return Ok(()),
-            Next::Refused(reason) => return Err(reason),
-            Next::Cancelled => {
-                let current = status(&shared.agent_dir, &shared.exchange_dir);
-                let output =
-                    current.map(|current| current.said).filter(|output| job.upgrade_limit_s.is_some() && !output.is_empty());
-                let reason = output.map_or_else(|| "see the agent log".to_owned(), |output| last_line(&output));
-                return Err(format!("the data swap was cancelled: the cluster's data are unchanged; {reason}"));
-            }
-            Next::Propose(command) => match shared.consensus().propose(*command, PROPOSE_TIMEOUT).await {
-                Ok(Applied::Rejected(rejection)) => reason = rejection.to_string(),
-                Ok(_) => {}
-                Err(error) => reason = error.to_string(),
-            },
-        }
-        sleep(SLOW_POLL / 2).await;
-    }
-    if let Some(restoring) = shared.state().restoring.clone() {
-        let _best_effort = shared.consensus().propose(Command::EndRestore { number: restoring.number }, PROPOSE_TIMEOUT).await;
-    }
-    Err(format!("the data swap timed out: {reason}"))
-}
-
-impl RestoreJob {
-    fn swap(&self, shared: &Shared) -> Swap {
-        Swap { member: shared.me, undo: self.is_undo, upgrade_limit_s: self.upgrade_limit_s, description: self.target.clone() }
-    }
-
-    /// Records why the switchover waits. Without a `blocker`, counts the attempt that is about to be made.
-    fn note_switchover(&mut self, shared: &Shared, blocker: Option<&str>) -> Result<(), String> {
-        if blocker == Some(&self.blocker) {
-            return Ok(());
-        }
-        self.switchover_attempts += u32::from(blocker.is_none());
-        blocker.unwrap_or_default().clone_into(&mut self.blocker);
-        self.write(shared)
-    }
-
-    /// Whether the job is neither cancelled nor finished.
-    fn is_active(&self, shared: &Shared) -> bool {
-        Self::read(&shared.agent_dir).is_some_and(|saved| saved.id == self.id && !saved.finished)
-    }
-
-    fn read(agent_dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(agent_dir.join(PROGRESS_FILE)).ok()?).ok()
-    }
-
-    fn write(&self, shared: &Shared) -> Result<(), String> {
-        let path = shared.agent_dir.join(PROGRESS_FILE);
-        let written = serde_json::to_vec(self).map_err(std::io::Error::from).and_then(|text| write_private(&path, &text));
-        written.map_err(|error| format!("cannot write {}: {error}", path.display()))
-    }
 }

@@ -18,7 +18,6 @@ use regent_core::restore::{UPGRADE_MIN_TIMEOUT_S, is_upgrade_due};
 use regent_core::state::{Applied, Command};
 use regent_core::view::{ClusterView, MemberView};
 use regent_supervisor::protocol::{FileContent, Rpc};
-use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -108,7 +107,7 @@ pub(crate) async fn finish(shared: &Shared, state: &watch::Receiver<Arc<ClusterS
     }
     let request = restore::new_request(shared, Some(RestoreAction::Upgrade(UpgradeStep::End)), false);
     let output = restore::run_in_archiver_while(shared, &request, || is_upgrade_due(&state.borrow(), shared.me)).await?;
-    // After a cancellation, the task of `restore::spawn` has the archiver remove the partial copy.
+    // After a cancellation, the restore job has the archiver remove the partial copy.
     output.map(drop).ok_or_else(|| "the upgrade was cancelled".to_owned())
 }
 
@@ -117,10 +116,10 @@ pub(crate) async fn finish(shared: &Shared, state: &watch::Receiver<Arc<ClusterS
 ///
 /// # Errors
 /// The upgrade has already ended, or Raft cannot commit.
-pub(crate) async fn cancel(shared: &Shared) -> Result<Value, ActError> {
+pub(crate) async fn cancel(shared: &Shared) -> Result<(), ActError> {
     let number = shared.state().restoring.as_ref().map_or(0, |restoring| restoring.number);
     match shared.consensus().propose(Command::EndRestore { number }, RPC_TIMEOUT).await {
-        Ok(Applied::Changed) => Ok(json!({ "message": "the upgrade is cancelled: the cluster's data are unchanged" })),
+        Ok(Applied::Changed) => Ok(()),
         Ok(_) => Err(ActError::Conflict("the upgrade has just ended: GET /restore shows the result".to_owned())),
         Err(error) => Err(ActError::Unknown(format!("cannot confirm that the upgrade was cancelled: {error}"))),
     }

@@ -165,7 +165,7 @@ async fn run_agent(
     let backend = Arc::new(ApiBridge::new(AgentBackend::new(&config, Arc::clone(&shared), engine.clone(), logs)));
     let journal = Journal::start(&config, &shared).context("cannot start the journal's thread")?;
     let api = {
-        let operations = OperationsApi::new(&shared);
+        let operations = OperationsApi::new(&shared, Arc::<ApiBridge<AgentBackend>>::clone(&backend));
         let _traffic = traffic.enter();
         let certificates = ApiCertificates::of_member(membership.tls.clone(), consensus.state());
         let diagnostics = AgentDiagnostics::start(&config, &shared, engine.as_ref(), &journal, operations, traffic);

@@ -91,8 +91,9 @@ impl<B: Backend + 'static> Backend for ApiBridge<B> {
         self.run(|backend| async move { backend.run_action(action).await }).await.unwrap_or_else(|| Err(shutting_down()))
     }
 
-    async fn run_switchover(&self, action: Action, options: Options) -> Result<Value, ActError> {
-        self.run(|backend| async move { backend.run_switchover(action, options).await })
+    async fn run_for(&self, actor: &str, action: Action, options: Options) -> Result<Value, ActError> {
+        let actor = actor.to_owned();
+        self.run(|backend| async move { backend.run_for(&actor, action, options).await })
             .await
             .unwrap_or_else(|| Err(shutting_down()))
     }

@@ -29,6 +29,7 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::primary::SwitchoverRequest;
 use super::api_certificates::ApiCertificates;
 use crate::data::{restore, snapshot_barrier};
 use crate::event_loop::Event;
@@ -189,18 +190,6 @@ impl Backend for AgentBackend {
         }
     }
 
-    async fn run_switchover(&self, action: Action, options: Options) -> Result<Value, ActError> {
-        match action {
-            Action::Switchover { to, force, take_over: false, dry_run } => {
-                tracing::info!(?action, ?options, "API action requested");
-                self.check_not_stopped(&action)?;
-                self.switchover(to, force, false, dry_run, options).await
-            }
-            _ if options.keep_sessions => Err(ActError::Invalid("a cutover cannot keep sessions".to_owned())),
-            cutover => self.run_action(cutover).await,
-        }
-    }
-
     fn settings(&self) -> Settings {
         self.shared.consensus().state().borrow().state.settings.clone()
     }
@@ -267,9 +256,16 @@ impl Backend for AgentBackend {
     }
 
     async fn run_action(&self, action: Action) -> Result<Value, ActError> {
-        tracing::info!(?action, "API action requested");
+        self.run_for("", action, Options::default()).await
+    }
+
+    async fn run_for(&self, actor: &str, action: Action, options: Options) -> Result<Value, ActError> {
+        tracing::info!(?action, ?options, "API action requested");
         self.check_not_stopped(&action)?;
         match action {
+            Action::Switchover { take_over: true, .. } if options.keep_sessions => {
+                Err(ActError::Invalid("a cutover cannot keep sessions".to_owned()))
+            }
             Action::Switchover { take_over: true, dry_run, .. } if self.shared.migration.is_configured() => {
                 logical::cut_over(&self.shared, false, dry_run).await
             }
@@ -277,24 +273,27 @@ impl Backend for AgentBackend {
                 logical::cut_over(&self.shared, allow_data_loss, dry_run).await
             }
             Action::Switchover { to, force, take_over: cutover, dry_run } => {
-                self.switchover(to, force, cutover, dry_run, Options::default()).await
+                self.switchover(SwitchoverRequest { to, force, cutover, dry_run, options, actor }).await
             }
-            Action::Failover { to, allow_data_loss, take_over: cutover, dry_run } => {
-                self.failover(to, allow_data_loss, cutover, dry_run).await
+            // The cluster fails over by itself when that loses no data. So a request that allows no data loss runs as a
+            // switchover.
+            Action::Failover { to, allow_data_loss: false, take_over: cutover, dry_run } => {
+                self.switchover(SwitchoverRequest { to, force: false, cutover, dry_run, options, actor }).await
             }
+            Action::Failover { to, take_over: cutover, dry_run, .. } => self.forced_failover(to, cutover, dry_run).await,
             Action::HandOver { to, dry_run } => self.demote_site(to, dry_run).await,
             Action::TakeBack { epoch } => self.undo_demotion(epoch).await,
             Action::Pause(paused) => self.propose(Command::Pause { paused }).await,
             Action::SetStopped { stopped, dry_run } => self.set_stopped(stopped, dry_run).await,
-            Action::SetSettings(settings) => self.propose(Command::SetSettings { settings }).await,
-            Action::Reinit { member, force } => self.reclone(member, force).await,
+            Action::SetSettings(settings) => crate::operations::settings::set(&self.shared, settings, actor).await,
+            Action::Reinit { member, force } => self.reclone(member, force, actor).await,
             Action::Verify { member } => self.start_consistency_check(member).await,
             Action::Cut(request) => snapshot_barrier::handle(&self.shared, &self.local_view().await, &request).await,
-            Action::Backup => self.request_backup().await,
+            Action::Backup => self.request_backup(actor).await,
             Action::Renew(request) => user_accounts::rotate(&self.shared, &request).await,
             Action::Restore { wish: request, founding: history_id, options, dry_run } => {
                 let cluster = self.told_cluster().await;
-                restore::start(&self.preflight, &cluster, (&request, history_id, options), dry_run).await
+                restore::start(&self.preflight, &cluster, (&request, history_id, options), (dry_run, actor)).await
             }
             Action::Recover { member, lost, dry_run } => self.recover_quorum(member, lost, dry_run).await,
             Action::Remove { member, force, dry_run } => self.remove_member(member, force, dry_run).await,

@@ -6,8 +6,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use regent_access::{HOST_PROOF, NamedToken, is_host_proof};
-use regent_api::{ActError, ProxySessions};
+use regent_api::{ActError, Backend, ProxySessions};
 use regent_core::configuration::{Change, Configuration, MASK, Values, secret_id, section};
+use regent_core::operation::Kind;
 use regent_core::{Reason, declared};
 use regent_engine::traits::Administration;
 use serde::de::DeserializeOwned;
@@ -16,7 +17,7 @@ use tokio::net::UnixStream;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::{change, drift, peer, policy, restart, status};
+use super::{change, drift, peer, policy, requests, restart, settings, status};
 use crate::power_fencing::api as fencing;
 use crate::security::user_accounts;
 use crate::shared::Shared;
@@ -27,6 +28,7 @@ const REQUESTS_MAX: usize = 4;
 
 pub(crate) struct OperationsApi {
     shared: Arc<Shared>,
+    backend: Arc<dyn Backend>,
     agent_runtime: Handle,
     /// Separate for reads and changes, so that viewers cannot keep an administrator out.
     permits: [Arc<Semaphore>; 2],
@@ -57,13 +59,14 @@ pub(super) fn describe(Change { key, old, new, .. }: &Change) -> Value {
     json!({ "key": key, "old": old, "new": new })
 }
 
-fn describe_configuration(configuration: &Configuration) -> Value {
-    let values: Values = configuration.values.iter().map(|(key, value)| (key.clone(), shown(key, value).to_owned())).collect();
+fn describe_configuration(configuration: &Configuration, settings: &Values) -> Value {
+    let values = configuration.values.iter().filter(|(key, _)| !settings::is_setting(key));
+    let values: Values = values.map(|(key, value)| (key.clone(), shown(key, value).to_owned())).collect();
     let history = configuration.history.iter().map(|revision| {
         let changes: Value = revision.changes.iter().map(describe).collect();
         json!({ "version": revision.version, "at_ms": revision.at_ms, "actor": revision.actor, "changes": changes })
     });
-    json!({ "version": configuration.version, "values": values, "history": history.collect::<Value>() })
+    json!({ "version": configuration.version, "values": values, "settings": settings, "history": history.collect::<Value>() })
 }
 
 fn describe_tally(ProxySessions { name, answered, sessions, unmovable, listed }: &ProxySessions) -> Value {
@@ -80,9 +83,9 @@ fn parse<T: DeserializeOwned>(body: Value) -> Result<T, ActError> {
 
 impl OperationsApi {
     /// Call it on the agent's own runtime.
-    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
+    pub(crate) fn new(shared: &Arc<Shared>, backend: Arc<dyn Backend>) -> Self {
         let permits = [REQUESTS_MAX; 2].map(|count| Arc::new(Semaphore::new(count)));
-        Self { shared: Arc::clone(shared), agent_runtime: Handle::current(), permits }
+        Self { shared: Arc::clone(shared), backend, agent_runtime: Handle::current(), permits }
     }
 
     /// Runs `work` to its end, even if the caller disconnects.
@@ -133,7 +136,11 @@ impl regent_api::Operations for OperationsApi {
     async fn read(&self, path: &str) -> Result<Value, ActError> {
         let shared = Arc::clone(&self.shared);
         match path {
-            "/configuration" => Ok(self.with_configuration(describe_configuration)),
+            "/configuration" => {
+                let settings = shared.state().settings.to_values(shared.operations.host_files.engine);
+                Ok(self.with_configuration(|configuration| describe_configuration(configuration, &settings)))
+            }
+            "/operations" => self.on_agent_runtime(false, Box::pin(async move { requests::list(&shared).await })).await,
             "/restart" => Ok(restart::describe(&shared.state().operations.restart)),
             "/fencing" => self.on_agent_runtime(false, Box::pin(async move { Ok(fencing::status(&shared).await) })).await,
             "/warming" => self.on_agent_runtime(false, Box::pin(async move { Ok(crate::warming::report(&shared).await) })).await,
@@ -156,9 +163,13 @@ impl regent_api::Operations for OperationsApi {
 
     async fn change(&self, path: &str, mut body: Value, actor: &str) -> Result<Value, ActError> {
         let (shared, actor, has_host_access) = (Arc::clone(&self.shared), actor.to_owned(), self.take_host_proof(&mut body));
+        let backend = Arc::clone(&self.backend);
         let work: BoxFuture<'static, _> = match path {
-            "/configuration" => Box::pin(async move { change::run(&shared, parse(body)?, &actor, has_host_access).await }),
-            "/restart" => Box::pin(async move { restart::request::run(&shared, parse(body)?).await }),
+            "/configuration" => {
+                Box::pin(async move { change::run(&shared, &*backend, parse(body)?, &actor, has_host_access).await })
+            }
+            "/operations" => Box::pin(async move { requests::run(&shared, parse(body)?, &actor).await }),
+            "/restart" => Box::pin(async move { restart::request::run(&shared, parse(body)?, Kind::Restart, &actor).await }),
             "/fencing" => Box::pin(async move { fencing::confirm(&shared, parse(body)?).await }),
             "/skip-transaction" => Box::pin(async move { crate::server::unapplied::skip(&shared, parse(body)?).await }),
             declared::PATH if !has_host_access => return Err(host_access_error("creating users")),

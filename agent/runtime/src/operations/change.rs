@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use regent_api::ActError;
+use regent_api::{ActError, Backend};
 use regent_core::configuration::{Change, Configuration, MASK, Patch, is_secret, secret_id, secret_reference, section};
 use regent_core::state::OperationsUpdate;
-use regent_core::{EngineKind, MemberId, Reason};
+use regent_core::{EngineKind, MemberId, Reason, Settings};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ use super::api::{describe, host_access_error};
 use super::peer::{self, Presence, Request};
 use super::secrets::{self, Secrets};
 use super::validate::Verdict;
-use super::{policy, reconcile, status};
+use super::{policy, reconcile, settings, status};
 use crate::shared::Shared;
 
 const VALIDATE_TIMEOUT: Duration = Duration::from_secs(35);
@@ -59,6 +59,8 @@ fn plan(
             patch.remove(&key);
         } else if value == MASK {
             errors.push(format!("{key}: replace {MASK} with the real value"));
+        } else if settings::is_setting(&key) {
+            patch.insert(key, Some(value.clone()));
         } else if let Err(error) = policy::check(engine, &key, value) {
             errors.push(error);
         } else if is_secret(&key, value) {
@@ -70,6 +72,21 @@ fn plan(
         }
     }
     if errors.is_empty() { Ok(current.diff(patch)) } else { Err(errors.join("; ")) }
+}
+
+/// Like [`plan`], but with the settings as keys of the configuration. Also returns the new settings, if they change.
+fn plan_with_settings(
+    engine: EngineKind,
+    (current, settings): (&Configuration, &Settings),
+    request: &ChangeRequest,
+    secrets: &mut Secrets,
+) -> Result<(Vec<Change>, Option<Settings>), String> {
+    let mut changes = plan(engine, &settings::with_settings(current, settings, engine), request, secrets)?;
+    let next = settings::changed(settings, &changes, engine)?;
+    // A request may spell out a default, which is no change.
+    changes.retain(|change| !settings::is_setting(&change.key));
+    changes.extend(next.iter().flat_map(|next| settings::changes(settings, next, engine)));
+    Ok((changes, next))
 }
 
 /// The configuration on which `request` builds.
@@ -90,6 +107,7 @@ async fn base(shared: &Shared, presence: &Presence, request: &ChangeRequest) -> 
 
 pub(super) async fn run(
     shared: &Arc<Shared>,
+    backend: &dyn Backend,
     request: ChangeRequest,
     actor: &str,
     has_host_access: bool,
@@ -98,7 +116,9 @@ pub(super) async fn run(
     let current = base(shared, &presence, &request).await?;
     let ids = current.secret_ids().into_iter().map(str::to_owned).collect();
     let mut secrets = secrets::read(shared, ids).await.map_err(|error| ActError::Unavailable(error.to_string()))?;
-    let changes = plan(shared.operations.host_files.engine, &current, &request, &mut secrets).map_err(ActError::Invalid)?;
+    let (engine, state) = (shared.operations.host_files.engine, shared.state());
+    let (changes, settings) =
+        plan_with_settings(engine, (&current, &state.settings), &request, &mut secrets).map_err(ActError::Invalid)?;
     let mut reply = json!({ "version": current.version, "dry_run": request.dry_run, "changes": [], "members": [] });
     if changes.is_empty() {
         return Ok(reply);
@@ -108,6 +128,9 @@ pub(super) async fn run(
         changes.iter().find(|change| !has_host_access && policy::needs_host_access(&change.key, change.new.as_deref()))
     {
         return Err(host_access_error(&format!("changing {}", change.key)));
+    }
+    if let Some(settings) = &settings {
+        backend.check_settings(settings).await?;
     }
     let next = current.with_changes(changes.clone(), actor, regent_node::clock::wall_ms());
     let verdicts = validate_everywhere(shared, &presence.present, &next, &secrets).await?;
@@ -120,12 +143,13 @@ pub(super) async fn run(
     if !request.dry_run {
         let version = next.version;
         presence.propose(shared, OperationsUpdate::Configuration(next)).await?;
+        if let Some(settings) = settings {
+            settings::apply_recorded(shared, settings).await?;
+        }
         let names: BTreeSet<&str> = changes.iter().filter_map(|change| change.key.strip_prefix("parameters.")).collect();
         let members = status::of_all(shared, &presence, version, !names.is_empty()).await;
-        (reply["version"], reply["members"]) = (
-            json!(version),
-            members.iter().map(|member| member.outcome(shared.operations.host_files.engine, version, &names)).collect(),
-        );
+        (reply["version"], reply["members"]) =
+            (json!(version), members.iter().map(|member| member.outcome(engine, version, &names)).collect());
     }
     Ok(reply)
 }
@@ -204,6 +228,24 @@ mod tests {
                 first.values
             );
         }
+    }
+
+    #[test]
+    fn rollback_undoes_the_newest_change_whether_it_is_a_setting_or_a_parameter() {
+        let engine = EngineKind::Postgres;
+        let step = |(current, settings): &(Configuration, Settings), request: Value| {
+            let request = serde_json::from_value(request).unwrap();
+            let (changes, next) = plan_with_settings(engine, (current, settings), &request, &mut Secrets::new()).unwrap();
+            (current.with_changes(changes, "test", 0), next.unwrap_or_else(|| settings.clone()))
+        };
+        let new = (Configuration::default(), Settings::from_values(&BTreeMap::new(), engine).unwrap());
+        let tuned = step(&new, json!({ "set": { "parameters.work_mem": "32MB" } }));
+        let risky = step(&tuned, json!({ "set": { "settings.durability": "async" } }));
+        assert!(risky.0.values == tuned.0.values && risky.1 != tuned.1);
+        let back = step(&risky, json!({ "rollback_to": 1 }));
+        assert_eq!((back.0.values, back.1), (tuned.0.values, tuned.1));
+        let first = step(&risky, json!({ "rollback_to": 0 }));
+        assert_eq!((first.0.values, first.1), (new.0.values, new.1));
     }
 
     #[test]

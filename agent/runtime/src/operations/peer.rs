@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::secrets::Secrets;
-use super::{restart, secrets, status, validate};
+use super::{record, restart, secrets, status, validate};
 use crate::shared::Shared;
 use crate::{notify, switchover, warming};
 
@@ -55,6 +55,12 @@ pub(crate) enum Request {
     FencingHeartbeat(regent_core::power_fencing::Heartbeat),
     /// Report how much of the binlog or WAL this member and the consumers that it has seen have.
     LogProgress,
+    /// Send the log of long operations as this member has stored it.
+    StoredOperations,
+    /// As the Raft leader, send the current log of long operations.
+    CurrentOperations,
+    /// Name the unlogged tables that have rows.
+    UnloggedTables,
 }
 
 /// Boxed, because some requests make further calls.
@@ -72,6 +78,9 @@ fn answer(shared: &Arc<Shared>, from: MemberId, request: Request) -> BoxFuture<'
             Request::HotSet(query) => warming::source::answer(shared, from, query).await?,
             Request::FencingHeartbeat(heartbeat) => json!(crate::power_fencing::answer_heartbeat(shared, from, heartbeat).await),
             Request::LogProgress => json!(crate::data::log_readers::own_progress(shared).await),
+            Request::StoredOperations => json!(shared.state().operations.log),
+            Request::CurrentOperations => json!(record::read_as_leader(shared).await?),
+            Request::UnloggedTables => json!(switchover::own_unlogged_tables(shared).await),
             Request::Warm => json!(warming::demand(shared).await),
             Request::WarmingStatus => json!(warming::own_status(shared).await),
             Request::PrepareProxies { to, policy } => json!(switchover::primary::prepare(shared, to, policy).await),
@@ -99,14 +108,20 @@ pub(crate) async fn call<T: DeserializeOwned>(
     request: Request,
     timeout: Duration,
 ) -> Result<T, String> {
-    serde_json::from_value(call_untyped(shared, to, request, timeout).await?).map_err(|error| error.to_string())
+    if to != shared.me {
+        return call_other(shared, to, request, timeout).await;
+    }
+    let result = tokio::time::timeout(timeout, answer(shared, to, request)).await;
+    let reply = result.map_err(|_| "timed out".to_owned())?.map_err(|error| format!("{error:#}"))?;
+    serde_json::from_value(reply).map_err(|error| error.to_string())
 }
 
-async fn call_untyped(shared: &Arc<Shared>, to: MemberId, request: Request, timeout: Duration) -> Result<Value, String> {
-    if to == shared.me {
-        let result = tokio::time::timeout(timeout, answer(shared, to, request)).await;
-        return result.map_err(|_| "timed out".to_owned())?.map_err(|error| format!("{error:#}"));
-    }
+pub(crate) async fn call_other<T: DeserializeOwned>(
+    shared: &Shared,
+    to: MemberId,
+    request: Request,
+    timeout: Duration,
+) -> Result<T, String> {
     let reply = shared.consensus().call_operation(to, &json!(request), timeout).await.map_err(|error| error.to_string())?;
     serde_json::from_value(reply).map_err(|error| error.to_string())?
 }

@@ -2,20 +2,19 @@
 //! itself. So the restart outlives the operator's terminal, and the restart of any agent.
 
 mod decide;
-pub(crate) mod own_turn;
-pub(super) mod request;
+pub(super) mod own_turn;
+pub(crate) mod request;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use decide::{Decision, Progress};
 use regent_api::ActError;
-use regent_core::state::{Command, OperationsUpdate, RollingRestart};
+use regent_core::state::{OperationsUpdate, RollingRestart};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{peer, status};
-use crate::frontend::backend::propose;
 use crate::server::preflight::Preflight;
 use crate::shared::Shared;
 use crate::switchover::{self, Obstacle};
@@ -53,7 +52,7 @@ async fn step(shared: &Arc<Shared>, progress: &mut Progress, now: Duration) -> R
         Decision::Record(next) => record(next).await,
         Decision::SwitchOver(next) => {
             let preflight = Preflight { shared: Arc::clone(shared), engine: shared.operations.engine.clone() };
-            match switchover::check_and_prepare(&preflight).await {
+            match switchover::check_and_prepare(&preflight, None, shared.switchover_policy()).await {
                 Ok(()) => {}
                 Err(Obstacle::Preparing(stage)) => {
                     progress.obstacle.clear();
@@ -68,10 +67,7 @@ async fn step(shared: &Arc<Shared>, progress: &mut Progress, now: Duration) -> R
             }
             // Recording comes first, so that no later leader requests a second switchover.
             record(next).await?;
-            let reason = "requested by a rolling restart".to_owned();
-            propose(shared, Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: false, reason })
-                .await
-                .map(drop)
+            switchover::propose(shared, state.epoch, None, "requested by a rolling restart").await.map(drop)
         }
         Decision::RollBack(changes) => {
             let restored = state.operations.configuration.with_changes(changes, ACTOR, regent_node::clock::wall_ms());

@@ -51,6 +51,8 @@ pub(super) struct Status {
     /// The agent or the supervisor is not the installed build.
     pub(super) regent_outdated: bool,
     pub(super) server_outdated: bool,
+    /// The server does not write the WAL that change data capture needs yet.
+    pub(super) cdc_pending: bool,
     /// `None` if they were not requested, or the server did not answer.
     pub(super) parameters: Option<BTreeMap<String, Parameter>>,
 }
@@ -87,6 +89,7 @@ impl Status {
             (self.files_changed, "changed configuration files"),
             (self.regent_outdated, "a new Regent binary"),
             (self.server_outdated, "a new server binary"),
+            (self.cdc_pending, "change data capture"),
         ];
         self.pending
             .iter()
@@ -145,6 +148,7 @@ pub(super) async fn own(shared: &Shared, version: u64, with_parameters: bool) ->
             status.lowers_standby_limit = running.values().any(|parameter| parameter.lowers_standby_limit);
             status.parameters = Some(describe_parameters(operations, &running));
         }
+        status.cdc_pending = shared.cdc.needs_restart(&shared.state());
         add_outdated(shared, &mut status).await;
     }
     let (record, pending) = (operations.parameters.record(), operations.parameters.pending());

@@ -11,6 +11,7 @@ use regent_engine::client_rules::ClientRules;
 use regent_engine::traits::Parameters;
 use regent_node::config::Config;
 use regent_node::state::configuration::{CHECK_REPLY_FILE, CHECK_REQUEST_FILE, read_json, share_with_archiver, write_json};
+use regent_supervisor::protocol::Rpc;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -19,6 +20,7 @@ use super::secrets::Secrets;
 use super::{blocking, secrets};
 use crate::shared::Shared;
 
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than the archiver's own limit for the repository.
 const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(15);
 const ARCHIVER_POLL: Duration = Duration::from_millis(100);
@@ -39,6 +41,11 @@ pub(super) struct Verdict {
 /// Validates the sections of `values` that differ from those in use.
 pub(super) async fn proposal(shared: &Arc<Shared>, from: MemberId, values: Values, secrets: Secrets) -> anyhow::Result<Verdict> {
     ensure!(secrets::has_database(shared, from), "only database members change the configuration");
+    // An older agent would roll a setting back as if it were a value, without any effect.
+    ensure!(
+        !values.keys().any(|key| super::settings::is_setting(key)),
+        "this also changes settings: upgrade the agent that was asked"
+    );
     secrets::store(shared, secrets).await?;
     let config = overlay(shared, &values).await?;
     let changed = changed_names(&shared.operations.adopted().values, &values);
@@ -77,7 +84,10 @@ pub(super) fn server_input(config: &Config) -> anyhow::Result<ServerInput> {
 pub(super) async fn with_server(shared: &Shared, config: &Config, changed: &BTreeSet<String>) -> anyhow::Result<Verdict> {
     let Some(administration) = shared.operations.administration() else { return Ok(Verdict::default()) };
     let (input, mut validated) = (server_input(config)?, shared.operations.validated.lock().await);
-    let check = match administration.check(shared.host(), &input.0, changed, input.1.as_ref()).await {
+    let trial_server = shared.operations.trial_server.lock().await;
+    let check = administration.check(shared.host(), &input.0, changed, input.1.as_ref()).await;
+    drop(trial_server);
+    let check = match check {
         Ok(check) => check,
         Err(error) => return Ok(Verdict { unchecked: Some(error.detail), unlisted: changed.clone(), ..Verdict::default() }),
     };
@@ -87,6 +97,17 @@ pub(super) async fn with_server(shared: &Shared, config: &Config, changed: &BTre
     let is_up = shared.server_up.load(std::sync::atomic::Ordering::Relaxed);
     let needs_restart = changed.difference(&check.reloadable).filter(|_| is_up).cloned().collect();
     Ok(Verdict { unchecked: None, needs_restart, unlisted: check.unlisted })
+}
+
+/// Cancels a running validation, because the supervisor would refuse to start or repair the server meanwhile.
+pub(crate) async fn make_way(shared: &Shared) {
+    let cancel = async {
+        while shared.operations.trial_server.try_lock().is_err() {
+            let _repeated = shared.host().call_supervisor(Rpc::CancelJob, CANCEL_TIMEOUT).await;
+            sleep(CANCEL_TIMEOUT / 100).await;
+        }
+    };
+    let _refused_then = tokio::time::timeout(CANCEL_TIMEOUT, cancel).await;
 }
 
 /// Like [`with_server`], unless the server has just accepted the same.

@@ -17,6 +17,7 @@ use regent_consensus::CallError;
 use regent_core::compat::NEW_PASSWORDS;
 use regent_core::member::Input;
 use regent_core::message::{Passwords, PeerReply, PeerRequest};
+use regent_core::operation::{Kind, Status};
 use regent_core::{ClusterState, Reason};
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{EngineError, Secret, check_replication_password, proof};
@@ -25,6 +26,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::event_loop::Event;
+use crate::operations::record::{self, Progress};
 use crate::shared::Shared;
 use crate::tick;
 
@@ -135,6 +137,7 @@ impl Rotation {
         match (is_primary, in_use) {
             (true, false) => self.rotate(&current, &desired).await,
             (true, true) => {
+                self.record(Progress::Ended(Status::Done, "the accounts have the passwords in the files".to_owned())).await;
                 if let Err(error) = self.discard_old(&desired).await {
                     tracing::debug!(%error, "Old passwords of Regent's accounts are still valid");
                 }
@@ -152,6 +155,10 @@ impl Rotation {
     /// On the primary: changes the passwords once all members know them, so that any of them could be promoted.
     async fn rotate(&mut self, current: &[Secret; 2], desired: &[String; 2]) -> Result<String, EngineError> {
         let lagging = self.unready_members(desired, |peer| peer.knows, "has different passwords in its files").await;
+        if desired.iter().zip(current).any(|(desired, current)| desired != current.reveal()) {
+            let step = if lagging.is_empty() { "changing the accounts".to_owned() } else { lagging.join("; ") };
+            self.record(Progress::Working(step)).await;
+        }
         if !lagging.is_empty() {
             return Ok(pending_message(&format!("wait for all members to have them: {}", lagging.join("; "))));
         }
@@ -161,6 +168,11 @@ impl Rotation {
         (self.needs_cleanup, self.rotated) = (true, true);
         tracing::info!("Rotated the passwords of Regent's accounts");
         Ok(String::new())
+    }
+
+    /// The rotation goes on without its record.
+    async fn record(&self, progress: Progress) {
+        let _retried = record::observe(&self.shared, Kind::PasswordRotation, None, progress).await;
     }
 
     /// On the primary: discards the old passwords once no member uses them.

@@ -69,6 +69,9 @@ impl Executor {
         let (label, name) = (format!("{op:?}"), op.name());
         let needs_server =
             !matches!(op, Op::Reclone { .. } | Op::TakeIn { .. } | Op::Initialise | Op::EndRecovery | Op::Stop | Op::Demote);
+        if matches!(op, Op::Start | Op::Initialise | Op::Reclone { .. } | Op::TakeIn { .. }) {
+            crate::operations::validate::make_way(&self.shared).await;
+        }
         let work = self.perform(op, superseded);
         let result = if needs_server {
             tokio::select! {

@@ -1,7 +1,7 @@
 //! The primary's part of the preparation. Proxies take these steps only from the primary's agent.
 
 use std::cmp::Reverse;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use regent_api::ProxySessions;
@@ -13,6 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::requested::Requested;
 use super::{ABANDONED_AFTER, POLL_WAIT};
 use crate::shared::Shared;
 
@@ -32,6 +33,7 @@ pub(crate) enum Stage {
 pub(crate) struct Preparation {
     job: Mutex<Option<Job>>,
     polled: Notify,
+    requested: Mutex<Option<Requested>>,
 }
 
 type Request = (Epoch, Option<MemberId>, Policy);
@@ -43,6 +45,11 @@ struct Job {
 }
 
 impl Preparation {
+    /// The switchover whose requester this agent has told to ask again.
+    pub(super) fn requested(&self) -> MutexGuard<'_, Option<Requested>> {
+        self.requested.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// A drain ends the preparation, so that another attempt begins anew.
     pub(crate) fn cancel(&self) {
         *self.job.lock().unwrap_or_else(PoisonError::into_inner) = None;
@@ -70,6 +77,7 @@ fn start(shared: Arc<Shared>, request: Request) -> Job {
     let (sender, stage) = watch::channel(Stage::Running("checking the proxies' sessions".to_owned()));
     let cancel = CancellationToken::new();
     let job = Job { request, stage, _cancel: cancel.clone().drop_guard() };
+    crate::task::spawn(warn_of_unlogged_tables(Arc::clone(&shared)));
     crate::task::spawn(async move {
         tokio::select! {
             () = run(&shared, request, &sender) => {}
@@ -78,6 +86,14 @@ fn start(shared: Arc<Shared>, request: Request) -> Job {
         }
     });
     job
+}
+
+/// Every planned switchover passes here, also that of a shutdown, which has no requester to warn.
+async fn warn_of_unlogged_tables(shared: Arc<Shared>) {
+    let tables = super::own_unlogged_tables(&shared).await.join(", ");
+    if !tables.is_empty() {
+        tracing::warn!(tables, "The switchover will empty unlogged tables");
+    }
 }
 
 async fn run(shared: &Shared, (_, to, policy): Request, stage: &watch::Sender<Stage>) {

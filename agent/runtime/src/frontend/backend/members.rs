@@ -9,8 +9,6 @@ use regent_core::message::{PeerReply, PeerRequest, Role};
 use regent_core::verify::{Reply, VerifyRequest};
 use regent_core::view::MemberView;
 use regent_core::{MemberId, Reason};
-use regent_node::state::backup_status;
-use regent_sys::file::create_shared;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -101,7 +99,7 @@ impl AgentBackend {
     }
 
     /// Requests a base backup from the local archiver.
-    pub(super) async fn request_backup(&self) -> Result<Value, ActError> {
+    pub(super) async fn request_backup(&self, actor: &str) -> Result<Value, ActError> {
         if let Some(reason) = &self.base_backup_refusal {
             return Err(ActError::Conflict(Reason::WrongMember.tag(reason)));
         }
@@ -113,17 +111,10 @@ impl AgentBackend {
         if !status.doing.is_empty() {
             return Err(ActError::Conflict(status.doing));
         }
-        let path = self.shared.exchange_dir.join(backup_status::REQUEST_FILE);
-        // An accepted request must survive a power failure.
-        let write = move || {
-            let written = create_shared(&path).and_then(|file| file.sync_all());
-            written.map_err(|error| format!("cannot write {}: {error}", path.display()))
-        };
-        tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(error.to_string())).map_err(ActError::Conflict)?;
-        Ok(json!({ "result": "backup started: GET /backups shows when it is complete" }))
+        crate::data::backup::request(&self.shared, actor).await
     }
 
-    pub(super) async fn reclone(&self, member: MemberId, force: bool) -> Result<Value, ActError> {
+    pub(super) async fn reclone(&self, member: MemberId, force: bool, actor: &str) -> Result<Value, ActError> {
         let cluster = self.told_cluster().await;
         let view = cluster.members.iter().find(|view| view.id == member);
         let Some(view) = view else { return Err(ActError::Invalid(format!("there is no member {member}"))) };
@@ -133,14 +124,6 @@ impl AgentBackend {
         if !force && (view.why_not.is_empty() || view.draining) {
             return Err(ActError::Conflict(format!("{member} looks healthy: use --force to reclone it anyway")));
         }
-        if member == self.shared.me {
-            self.shared.request_reclone().await;
-            return Ok(json!({ "result": "will be recloned" }));
-        }
-        match self.shared.consensus().call(member, PeerRequest::Reinit, ACTION_TIMEOUT).await {
-            Ok(PeerReply::Done) => Ok(json!({ "result": "will be recloned" })),
-            Ok(other) => Err(ActError::Unavailable(format!("{member} answered {other:?}"))),
-            Err(error) => Err(ActError::Unavailable(format!("{member} did not answer: {error}"))),
-        }
+        crate::server::reclone::request(&self.shared, member, actor).await
     }
 }

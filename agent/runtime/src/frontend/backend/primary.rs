@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::AgentBackend;
 use crate::switchover;
+use crate::switchover::requested::Requested;
 
 /// How long a switchover target may appear ineligible before it is refused.
 const TARGET_GRACE: Duration = Duration::from_secs(2);
@@ -26,6 +27,16 @@ const STARTED_MESSAGE: &str = "started: GET /history shows the result";
 /// The refusal of a switchover or failover while a source server or another site accepts the writes.
 const STANDBY_REFUSAL: &str = "this cluster replicates from a source server or another site, and this request would block writes \
      there: to do that, run `regentctl cutover` (upgrade regentctl if it lacks the command)";
+
+#[derive(Clone, Copy)]
+pub(super) struct SwitchoverRequest<'a> {
+    pub(super) to: Option<MemberId>,
+    pub(super) force: bool,
+    pub(super) cutover: bool,
+    pub(super) dry_run: bool,
+    pub(super) options: Options,
+    pub(super) actor: &'a str,
+}
 
 impl AgentBackend {
     /// Whether a switchover is allowed and, with `preflight`, whether it would be quick.
@@ -81,55 +92,78 @@ impl AgentBackend {
         }
     }
 
-    pub(super) async fn switchover(
-        &self,
-        to: Option<MemberId>,
-        force: bool,
-        cutover: bool,
-        dry_run: bool,
-        options: Options,
-    ) -> Result<Value, ActError> {
+    pub(super) async fn switchover(&self, request: SwitchoverRequest<'_>) -> Result<Value, ActError> {
+        let SwitchoverRequest { to, force, cutover, dry_run, options, actor } = request;
         let policy = self.shared.switchover_policy().for_request(options, force).map_err(ActError::Invalid)?;
+        if dry_run {
+            return self.dry_run(self.check_request(request).await?, to, policy).await;
+        }
+        if cutover {
+            return self.request_switchover(self.check_request(request).await?, to).await;
+        }
+        let mut requested = Requested::open(&self.shared, actor, to)?;
+        let result = Box::pin(self.prepare_and_request(&mut requested, request, policy)).await;
+        if let Err(error) = &result {
+            requested.close(&self.shared, error, options.progress).await;
+        }
+        result
+    }
+
+    /// Returns the epoch in which the checks have passed.
+    async fn check_request(
+        &self,
+        SwitchoverRequest { to, force, cutover, .. }: SwitchoverRequest<'_>,
+    ) -> Result<Epoch, ActError> {
         self.checked_epoch(cutover)?;
         self.check_with_retry(to, !force).await?;
         if !force && let Some(behind) = self.told_cluster().await.version_conflict(to) {
             return Err(ActError::Conflict(format!("{behind}, or use --force")));
         }
         // Read the epoch again, because it may have changed during the checks.
-        let epoch = self.checked_epoch(cutover)?;
-        let state = self.shared.state();
-        let name = |id: MemberId| state.members.get(&id).map_or_else(|| id.to_string(), |member| member.name.clone());
-        let target = to.map_or_else(|| "the best candidate".to_owned(), name);
-        if dry_run {
-            let source = self.shared.external.as_ref().filter(|_| state.is_standby()).zip(state.created.as_ref());
-            if let Some((source, created)) = source
-                && let Some(refusal) = source.cutover_refusal(&created.cluster_id).await
-            {
-                return Err(ActError::Conflict(refusal));
-            }
-            let message = format!("would hand over to {target}");
-            return Ok(json!({ "dry_run": true, "message": message, "epoch": epoch, "keep_sessions": policy.keep_sessions }));
-        }
-        if !cutover {
-            Box::pin(self.prepare(to, force, policy, options.progress)).await?;
-        }
-        let reason = "requested through the API".to_owned();
-        let mut reply = self.propose(Command::RequestSwitchover { epoch, to, allow_data_loss: false, reason }).await?;
-        reply["message"] = json!(STARTED_MESSAGE);
-        Ok(reply)
+        self.checked_epoch(cutover)
     }
 
-    async fn prepare(&self, to: Option<MemberId>, force: bool, policy: Policy, reports_progress: bool) -> Result<(), ActError> {
-        let started = Instant::now();
-        if reports_progress {
+    async fn dry_run(&self, epoch: Epoch, to: Option<MemberId>, policy: Policy) -> Result<Value, ActError> {
+        let state = self.shared.state();
+        let source = self.shared.external.as_ref().filter(|_| state.is_standby()).zip(state.created.as_ref());
+        if let Some((source, created)) = source
+            && let Some(refusal) = source.cutover_refusal(&created.cluster_id).await
+        {
+            return Err(ActError::Conflict(refusal));
+        }
+        let name = |id: MemberId| state.members.get(&id).map_or_else(|| id.to_string(), |member| member.name.clone());
+        let message = format!("would hand over to {}", to.map_or_else(|| "the best candidate".to_owned(), name));
+        Ok(json!({ "dry_run": true, "message": message, "epoch": epoch, "keep_sessions": policy.keep_sessions }))
+    }
+
+    async fn prepare_and_request(
+        &self,
+        requested: &mut Requested,
+        request: SwitchoverRequest<'_>,
+        policy: Policy,
+    ) -> Result<Value, ActError> {
+        let (epoch, to, started) = (self.check_request(request).await?, request.to, Instant::now());
+        let id = requested.begin(&self.shared).await?;
+        requested.check_deadline(policy)?;
+        if request.options.progress {
             switchover::poll_for(&self.shared, to, policy, PROGRESS_INTERVAL).await?;
         } else {
             switchover::prepare_within(&self.shared, to, policy, BRIEF_STAGE_TIMEOUT).await?;
         }
         if started.elapsed() > CHECK_VALIDITY {
-            self.check_with_retry(to, !force).await?;
+            self.check_with_retry(to, !request.force).await?;
         }
-        switchover::drain_early(&self.shared, policy).await
+        requested.commit(&self.shared).await?;
+        switchover::drain_early(&self.shared, policy).await?;
+        let mut reply = self.request_switchover(epoch, to).await?;
+        reply["operation"] = json!(id);
+        Ok(reply)
+    }
+
+    async fn request_switchover(&self, epoch: Epoch, to: Option<MemberId>) -> Result<Value, ActError> {
+        let mut reply = switchover::propose(&self.shared, epoch, to, "requested through the API").await?;
+        reply["message"] = json!(STARTED_MESSAGE);
+        Ok(reply)
     }
 
     /// Stops writes in this cluster for a cutover to the standby cluster whose ID is `successor`. A repeated request starts a new
@@ -173,18 +207,7 @@ impl AgentBackend {
             .await
     }
 
-    pub(super) async fn failover(
-        &self,
-        to: Option<MemberId>,
-        allow_data_loss: bool,
-        cutover: bool,
-        dry_run: bool,
-    ) -> Result<Value, ActError> {
-        if !allow_data_loss {
-            // The cluster fails over by itself when that loses no data. So a request that allows no data loss runs as a
-            // switchover.
-            return self.switchover(to, false, cutover, dry_run, Options::default()).await;
-        }
+    pub(super) async fn forced_failover(&self, to: Option<MemberId>, cutover: bool, dry_run: bool) -> Result<Value, ActError> {
         self.await_leader().await?;
         let (epoch, snapshot) = (self.checked_epoch(cutover)?, self.shared.status());
         if to.is_some() && to == snapshot.1.primary {

@@ -7,12 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::ensure;
-use regent_core::state::{Command, MemberRestart};
+use regent_core::state::MemberRestart;
 use regent_core::{ClusterState, Reason};
 use regent_node::state::configuration::RESTART_ARCHIVER_FILE;
 
 use crate::event_loop::Event;
-use crate::frontend::backend::propose;
 use crate::operations::status::{Status, add_outdated};
 use crate::operations::{blocking, validate};
 use crate::shared::Shared;
@@ -45,7 +44,7 @@ pub(in crate::operations) async fn check(shared: &Shared, force: bool) -> anyhow
 }
 
 /// Fails if this member is the primary, and its restart would discard rows.
-pub(crate) async fn check_unlogged_tables(shared: &Shared) -> anyhow::Result<()> {
+async fn check_unlogged_tables(shared: &Shared) -> anyhow::Result<()> {
     if let Some(administration) = shared.operations.administration().filter(|_| shared.serving.load(Relaxed)) {
         let tables = administration.unlogged_tables(QUERY_TIMEOUT).await?.join(", ");
         ensure!(
@@ -57,7 +56,7 @@ pub(crate) async fn check_unlogged_tables(shared: &Shared) -> anyhow::Result<()>
 }
 
 /// Keeps the proxies' readers away from this replica until the result is dropped.
-pub(crate) async fn evacuate(shared: &Shared) -> impl Drop {
+async fn evacuate(shared: &Shared) -> impl Drop {
     shared.proxies.evacuate(shared.switchover_policy().drain_timeout, EVACUATION_TIMEOUT).await
 }
 
@@ -105,9 +104,7 @@ async fn restart(shared: &Shared, step: &MemberRestart) {
     shared.send(Event::RestartServer(true)).await;
     if let Some(epoch) = step.in_place {
         let reason = Reason::RollingRestart.tag("restart in place");
-        if let Err(error) =
-            propose(shared, Command::RequestSwitchover { epoch, to: Some(shared.me), allow_data_loss: false, reason }).await
-        {
+        if let Err(error) = crate::switchover::propose(shared, epoch, Some(shared.me), &reason).await {
             tracing::warn!(%error, "Cannot restart the primary in place");
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use regent_api::ActError;
+use regent_core::operation::{Kind, Operation, Status as Outcome};
 use regent_core::state::{OperationsUpdate, RollingRestart};
 use regent_core::{ClusterState, MemberId};
 use serde::Deserialize;
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 use super::decide::{ended, primary};
 use super::describe;
 use crate::operations::peer::{self, Request};
+use crate::operations::record::{self, RecordError};
 use crate::operations::status::{self, MemberStatus, Status};
 use crate::shared::Shared;
 
@@ -20,7 +22,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(35);
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(in crate::operations) struct RestartRequest {
+pub(crate) struct RestartRequest {
     /// Names. Empty means all.
     members: Vec<String>,
     /// Skip the members that need no restart.
@@ -32,22 +34,60 @@ pub(in crate::operations) struct RestartRequest {
     dry_run: bool,
 }
 
-pub(in crate::operations) async fn run(shared: &Arc<Shared>, request: RestartRequest) -> Result<Value, ActError> {
+impl RestartRequest {
+    pub(crate) fn of(members: Vec<String>) -> Self {
+        Self { members, ..Self::default() }
+    }
+}
+
+/// Stops the rolling restart after its current member.
+pub(in crate::operations) async fn cancel(shared: &Arc<Shared>) -> Result<(), ActError> {
+    let request = RestartRequest { cancel: true, ..RestartRequest::default() };
+    let reply = run(shared, request, Kind::Restart, "").await?;
+    let is_cancelled = reply["error"] == RollingRestart::CANCELLED;
+    is_cancelled.then_some(()).ok_or_else(|| ActError::Conflict("it is starting or has ended: try again".to_owned()))
+}
+
+pub(crate) async fn run(shared: &Arc<Shared>, request: RestartRequest, kind: Kind, actor: &str) -> Result<Value, ActError> {
     let (presence, state) = (peer::presence(shared).await, shared.state());
     presence.require_current_majority(shared)?;
     let last = &state.operations.restart;
     if request.cancel || last.running {
         if request.cancel && last.running && !request.dry_run {
-            let cancelled = ended(last, Some("it was cancelled".to_owned()));
+            let cancelled = ended(last, Some(RollingRestart::CANCELLED.to_owned()));
             return presence.propose(shared, OperationsUpdate::Restart(cancelled.clone())).await.map(|()| describe(&cancelled));
         }
         return Ok(describe(last));
     }
+    record::local(shared).admit(kind).map_err(RecordError::from)?;
     let members = status::of_all(shared, &presence, presence.newest_version, true).await;
     let selected = select(&state, &members, &request).map_err(ActError::Conflict)?;
     let queue: Vec<MemberId> = selected.iter().map(|(member, _)| member.id).collect();
+    check_members(shared, &selected, request.force).await?;
+    let mut restart = RollingRestart::default();
+    (restart.version, restart.id, restart.running) = (last.version + 1, last.id + 1, !request.dry_run && !queue.is_empty());
+    (restart.participants, restart.queue) = (ready(&members).map(|(member, _)| member.id).collect(), queue);
+    let skipped = members.iter().filter(|member| !restart.participants.contains(&member.id));
+    restart.log = skipped.map(|member| format!("skipping {}, which is not ready", member.name)).collect();
+    let mut reply = describe(&restart);
+    reply["plan"] = selected.iter().map(|(member, status)| describe_member(&state, member, status)).collect();
+    if restart.running {
+        // The record is committed from the start, because it is the restart itself that a cancellation ends.
+        let mut operation = Operation::new(kind, regent_node::random::number(), actor, &state);
+        operation.committed = true;
+        reply["operation"] = json!(record::begin(shared, &operation).await?);
+        let started = presence.propose(shared, OperationsUpdate::Restart(restart)).await;
+        if let Err(error @ (ActError::Conflict(_) | ActError::Unavailable(_))) = &started {
+            record::end(shared, operation.key, Outcome::Failed, &error.to_string()).await;
+        }
+        started?;
+    }
+    Ok(reply)
+}
+
+async fn check_members(shared: &Arc<Shared>, selected: &[(&MemberStatus, &Status)], force: bool) -> Result<(), ActError> {
     let checks =
-        queue.iter().map(|id| peer::call::<()>(shared, *id, Request::CheckRestart { force: request.force }, CHECK_TIMEOUT));
+        selected.iter().map(|(member, _)| peer::call::<()>(shared, member.id, Request::CheckRestart { force }, CHECK_TIMEOUT));
     let results = join_all(checks).await;
     let refusals: Vec<String> = selected
         .iter()
@@ -57,17 +97,7 @@ pub(in crate::operations) async fn run(shared: &Arc<Shared>, request: RestartReq
     if !refusals.is_empty() {
         return Err(ActError::Conflict(format!("nothing was restarted: {}", refusals.join("; "))));
     }
-    let mut restart = RollingRestart::default();
-    (restart.version, restart.id, restart.running) = (last.version + 1, last.id + 1, !request.dry_run && !queue.is_empty());
-    (restart.participants, restart.queue) = (ready(&members).map(|(member, _)| member.id).collect(), queue);
-    let skipped = members.iter().filter(|member| !restart.participants.contains(&member.id));
-    restart.log = skipped.map(|member| format!("skipping {}, which is not ready", member.name)).collect();
-    let mut reply = describe(&restart);
-    reply["plan"] = selected.iter().map(|(member, status)| describe_member(&state, member, status)).collect();
-    if restart.running {
-        presence.propose(shared, OperationsUpdate::Restart(restart)).await?;
-    }
-    Ok(reply)
+    Ok(())
 }
 
 fn describe_member(state: &ClusterState, member: &MemberStatus, status: &Status) -> Value {
