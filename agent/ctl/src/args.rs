@@ -171,6 +171,15 @@ pub(crate) enum Command {
   regentctl restart --dry-run
   regentctl restart --pending --yes")]
     Restart(crate::restart::Args),
+    /// List, follow or cancel long operations, such as switchovers, restarts, restores, reclones and backups.
+    #[command(after_help = "Examples:
+  regentctl operations
+  regentctl operations follow 12
+  regentctl operations cancel 12")]
+    Operations {
+        #[command(subcommand)]
+        command: Option<crate::operations::OperationsCommand>,
+    },
     /// Compare the desired and the running database parameters on all members.
     Parameters,
     /// Open psql, mysql or mariadb on the primary, as the administrator.

@@ -56,7 +56,8 @@ pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output
             let witnesses = view.members.iter().filter(|other| member.is_none() && other.server == ServerStatus::Witness);
             let (target, reply) = request_backup(client, target, witnesses).await?;
             crate::print(output, &reply, || {
-                format!("{} is taking a backup: `regentctl backup list` shows it when it is complete", target.name)
+                let hint = crate::operations::follow_hint(&reply, "`regentctl backup list` shows it when it is complete");
+                format!("{} is taking a backup: {hint}", target.name)
             })
         }
     }

@@ -223,7 +223,12 @@ pub(crate) async fn reclone(client: &Client, member: &str, force: bool, yes: boo
     let value = client
         .send_change(Method::POST, "/reinitialize", &json!(Reinitialize { member: Some(member.to_owned()), force }))
         .await?;
-    crate::print(output, &value, || format!("{member} is being recloned: see its progress with 'regentctl watch'"))
+    crate::print(output, &value, || {
+        format!(
+            "{member} is being recloned: {}",
+            crate::operations::follow_hint(&value, "see its progress with 'regentctl watch'")
+        )
+    })
 }
 
 /// Recovers from quorum loss: `member` continues, and all others are declared permanently lost.
@@ -321,8 +326,8 @@ async fn send_when_ready(
     }
 }
 
-/// Returns an error message if the completed promotion is not the requested one: the former primary is primary again, or the new
-/// primary is not the member given with `--to`.
+/// Returns an error message if the completed promotion is not the requested one: it was aborted, the former primary is primary
+/// again, or the new primary is not the member given with `--to`.
 fn unexpected_outcome(
     action: &str,
     args: &PromoteArgs,
@@ -330,6 +335,9 @@ fn unexpected_outcome(
     entry: &HistoryEntry,
 ) -> Option<String> {
     let (primary, reason) = (name(view, entry.member), outcome_reason(entry, view));
+    if entry.outcome == Outcome::GivenUp {
+        return Some(format!("the {action} was aborted: {reason}"));
+    }
     let rolled_back = entry.former == Some(entry.member) || Some(entry.member) == before.primary;
     if rolled_back && before.primary.is_some() {
         return Some(format!("the {action} was rolled back: {primary} is primary again; {reason}"));
@@ -356,9 +364,8 @@ async fn wait_for_promotion(
             let is_aborted = |entry: &HistoryEntry| entry.outcome == Outcome::GivenUp && !before.history.contains(entry);
             let newest = view.history.iter().rev().find(|entry| entry.epoch > before.epoch || is_aborted(entry));
             match newest {
-                Some(entry) if entry.outcome == Outcome::Served => return Ok((view.clone(), entry.clone())),
-                Some(entry) if entry.outcome == Outcome::GivenUp => {
-                    return Err(Failure::Refused(format!("the {action} was aborted: {}", outcome_reason(entry, &view))));
+                Some(entry) if matches!(entry.outcome, Outcome::Served | Outcome::GivenUp) => {
+                    return Ok((view.clone(), entry.clone()));
                 }
                 None if in_progress && view.switchover.is_none() => {
                     return Err(Failure::Refused(format!("the {action} was aborted: {}", view.status)));

@@ -87,16 +87,21 @@ impl Client {
         all.first_database_member().await.ok_or_else(|| Failure::Unreachable("no database member answers".to_owned()))
     }
 
-    async fn first_database_member(&self) -> Option<Self> {
-        let probe = |address: &Address| {
+    /// One client for each given address.
+    pub(crate) fn each_member(&self) -> impl Iterator<Item = Self> {
+        self.connection.addresses.iter().map(|address| {
             let mut one = self.clone();
             one.connection.addresses = vec![address.clone()];
-            async move {
-                let own = MemberView::deserialize(&one.get::<Value>("/patroni").await.ok()?["regent"]).ok()?;
-                (!own.database_address.is_empty()).then(|| one.authenticated().with_min_timeout(OPERATION_TIMEOUT))
-            }
+            one
+        })
+    }
+
+    async fn first_database_member(&self) -> Option<Self> {
+        let probe = async |one: Self| {
+            let own = MemberView::deserialize(&one.get::<Value>("/patroni").await.ok()?["regent"]).ok()?;
+            (!own.database_address.is_empty()).then(|| one.authenticated().with_min_timeout(OPERATION_TIMEOUT))
         };
-        let replies: FuturesUnordered<_> = self.connection.addresses.iter().map(probe).collect();
+        let replies: FuturesUnordered<_> = self.each_member().map(probe).collect();
         replies.filter_map(std::future::ready).next().await
     }
 

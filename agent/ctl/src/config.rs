@@ -63,11 +63,11 @@ pub(crate) enum ConfigCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Print the cluster configuration for `apply`, without secrets and tokens.
+    /// Print the cluster settings and configuration for `apply`, without secrets and tokens.
     Export,
-    /// List the last 50 versions of the cluster configuration, with who changed what.
+    /// List the last 50 versions of the cluster settings and configuration, with who changed what.
     History,
-    /// Return to an earlier version. Tokens stay as they are.
+    /// Return to an earlier version of the cluster settings and configuration. Tokens stay as they are.
     #[command(after_help = "Examples:
   regentctl config rollback
   regentctl config rollback --to 12 --dry-run")]
@@ -89,6 +89,14 @@ pub(crate) struct ChangeOptions {
     host: HostAccess,
 }
 
+#[derive(serde::Deserialize)]
+struct Exported {
+    values: Values,
+    /// Older agents send none.
+    #[serde(default)]
+    settings: Values,
+}
+
 fn is_configuration(assignment: &str) -> bool {
     ALL_SECTIONS.contains(&section(assignment.split('=').next().unwrap_or_default()))
 }
@@ -104,7 +112,9 @@ pub(crate) async fn run(client: &Client, command: ConfigCommand, output: Output)
     let (mut body, options) = match command {
         ConfigCommand::Show => return show(client, output).await,
         ConfigCommand::Export => {
-            let document = file::nest(&read(&connect().await?).await?.values);
+            let Exported { mut values, settings } = connect().await?.verbatim().get(PATH).await?;
+            values.extend(settings);
+            let document = file::nest(&values);
             return crate::print(output, &document, || file::to_yaml(&document));
         }
         ConfigCommand::History => {

@@ -1,14 +1,20 @@
 //! `regentctl list`.
 
-use futures_util::future::join_all;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
 use regent_core::health::json_with_health;
+use regent_core::operation::OperationView;
 use regent_core::serving::Serving;
 use regent_core::view::ClusterView;
+use tokio::time::timeout;
 
 use crate::args::Output;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::{backup, tables};
+use crate::{backup, operations, tables};
+
+const OPERATIONS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(client: &Client, must_serve: bool, output: Output) -> Result<(), Failure> {
     let mut view = client.cluster().await?;
@@ -16,14 +22,29 @@ pub(crate) async fn run(client: &Client, must_serve: bool, output: Output) -> Re
         view = view_with_leader(client, &view.cluster_id).await.unwrap_or(view);
     }
     let serving = Serving::of(&view);
-    let backups = if output == Output::Table { backup::summary_line(client).await } else { None };
+    let backups = async { if output == Output::Table { backup::summary_line(client).await } else { None } };
+    let (backups, running) = join(backups, running_operations(client, &view)).await;
     let mut listing = json_with_health(&view);
     listing["serving"] = serde_json::json!(serving);
-    crate::print_status(output, "/cluster", &listing, || tables::cluster(&view) + &backups.unwrap_or_default())?;
+    listing["operations"] = serde_json::json!(running.as_ref().ok());
+    let operations: String = match running {
+        Ok(running) => running.iter().map(|operation| operations::describe(operation) + "\n").collect(),
+        Err(Failure::Unreachable(_)) => "the running operations are unknown\n".to_owned(),
+        // Older agents have no record, and a caller without a token is told that details are withheld.
+        Err(_) => String::new(),
+    };
+    crate::print_status(output, "/cluster", &listing, || tables::cluster(&view) + &operations + &backups.unwrap_or_default())?;
     if must_serve && !serving.ok {
         return Err(Failure::Refused(tables::not_serving(&serving)));
     }
     Ok(())
+}
+
+async fn running_operations(client: &Client, view: &ClusterView) -> Result<Vec<OperationView>, Failure> {
+    let unknown = || Failure::Unreachable("no Raft leader answers".to_owned());
+    view.leader.ok_or_else(unknown)?;
+    let (_, listing) = timeout(OPERATIONS_TIMEOUT, operations::fetch(client)).await.map_err(|_| unknown())??;
+    Ok(listing.running().cloned().collect())
 }
 
 /// Asks all agents for a view with a Raft leader, because the first to answer may be the only partitioned one.

@@ -27,6 +27,7 @@ mod journal;
 mod list;
 mod member;
 mod notifications;
+mod operations;
 mod parameters;
 mod passwords;
 mod plugin;
@@ -159,6 +160,7 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Resume => change::pause(&client, false, output).await,
         Command::Config { command } => Box::pin(config::run(&client, command, output)).await,
         Command::Restart(args) => Box::pin(restart::run(&client, &args, output)).await,
+        Command::Operations { command } => operations::run(&client, command, output).await,
         Command::Parameters => parameters::run(&client, output).await,
         Command::Sql(args) => sql::open(&client, &args).await,
         Command::Kill(args) => sql::kill(&client, &args, output).await,

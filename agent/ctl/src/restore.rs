@@ -1,6 +1,7 @@
 //! In-place restore of a running cluster: sends the request to one member and follows its progress.
 
 mod last;
+mod recorded;
 
 use std::time::Duration;
 
@@ -25,6 +26,9 @@ const PLANNING_TIMEOUT: Duration = Duration::from_secs(1800);
 
 pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Result<(), Failure> {
     let to = args.to.action();
+    if args.member.is_none() && matches!(to, None | Some(RestoreAction::Undo)) && recorded::handle(client, args, output).await? {
+        return Ok(());
+    }
     let view = if to.is_some() { client.cluster_after_election().await? } else { client.cluster().await? };
     let runner = match (&args.member, &to) {
         (Some(member), _) => crate::member::find(&view, member)?,
@@ -131,7 +135,7 @@ pub(crate) async fn follow_progress(agent: &Client, output: Output) -> Result<Re
                 (printed, step) = (status.said, status.doing);
             }
             Err(failure) if last_reply.elapsed() > UNREACHABLE_TIMEOUT => {
-                return Err(Failure::OutcomeUnknown(format!("{failure}: `regentctl restore --status` shows the result")));
+                return Err(Failure::OutcomeUnknown(format!("{failure}: `regentctl operations` shows or cancels the restore")));
             }
             Err(_) => {}
         }
@@ -167,12 +171,17 @@ async fn delete_rollback_data(client: &Client, view: &ClusterView, args: &Restor
     let RollbackData { holders, unreachable } = RollbackData::find(client, view).await;
     let reachable = report_unreachable(view, &unreachable);
     let Some(first) = holders.first() else {
-        return reachable.and_then(|()| Err(no_rollback_data_error("there are no pre-restore data")));
+        reachable?;
+        // The cluster still names the member that kept them, so this command is a repetition.
+        view.kept_by.ok_or_else(|| no_rollback_data_error("there are no pre-restore data"))?;
+        let message = "the replaced data are deleted already";
+        return crate::print(output, &json!({ "message": message }), || message.to_owned());
     };
     confirm(args.yes, &format!("Delete the replaced data on {} and the other members?", first.name))?;
     for member in holders {
         let agent = client.for_members(&[&member.api_address]);
-        let reply = agent.send_change(Method::POST, "/restore", &json!(requests::Restore::from(RestoreAction::Done))).await?;
+        let mut reply = agent.send_change(Method::POST, "/restore", &json!(requests::Restore::from(RestoreAction::Done))).await?;
+        reply["member"] = json!(member.name);
         crate::print(output, &reply, || format!("{}: {}", member.name, message_of(&reply)))?;
     }
     reachable
@@ -202,11 +211,12 @@ impl<'v> RollbackData<'v> {
     async fn find(client: &Client, view: &'v ClusterView) -> Self {
         let mut found = Self::default();
         for member in view.members.iter().filter(|member| !member.id.is_source()) {
-            let Ok(reply) = client.get_raw(&member.api_address, "/backups").await else {
+            let reply = client.get_raw(&member.api_address, "/backups").await.ok();
+            let Some(reply) = reply.filter(|reply| reply.status.is_success() || view.kept_by != Some(member.id)) else {
                 found.unreachable.push(member);
                 continue;
             };
-            // A member that replies with an error does not count as unreachable. A witness, for example, has no backups to
+            // Another member that replies with an error does not count as unreachable. A witness, for example, has no backups to
             // report.
             if reply.status.is_success()
                 && let Ok(backups) = serde_json::from_slice(&reply.body)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::Path;
 
-use regent_core::configuration::{Values, section};
+use regent_core::configuration::{SETTINGS, Values, section};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -25,6 +25,7 @@ struct Document {
     notifications: Option<BTreeMap<String, Values>>,
     switchover: Option<Values>,
     warming: Option<Values>,
+    settings: Option<BTreeMap<String, Value>>,
 }
 
 /// Reads a file or standard input, without a byte order mark and with Unix line endings.
@@ -53,7 +54,7 @@ fn parse(text: &str) -> Result<Value, String> {
         let cause = line.split(", set DuplicateKeyPolicy").next().unwrap_or(line);
         format!("{cause}. Write YAML such as `parameters: {{work_mem: 16MB, search_path: 'app, public'}}`")
     };
-    let Document { parameters, client_rules, client_maps, backup, notifications, switchover, warming } =
+    let Document { parameters, client_rules, client_maps, backup, notifications, switchover, warming, settings } =
         serde_saphyr::from_str(text).map_err(first_line)?;
     let sections = [
         ("parameters", json!(parameters)),
@@ -63,6 +64,7 @@ fn parse(text: &str) -> Result<Value, String> {
         ("notifications", json!(notifications)),
         ("switchover", json!(switchover)),
         ("warming", json!(warming)),
+        (SETTINGS, json!(settings)),
     ];
     let (mut set, mut unset) = (Values::new(), Vec::new());
     for (name, value) in sections.into_iter().filter(|(_, value)| !value.is_null()) {
@@ -86,7 +88,7 @@ fn flatten(key: String, value: Value, values: &mut Values) {
         Value::Null => return,
         Value::String(text) => text.trim_end_matches('\n').to_owned(),
         // YAML reads the schedule `off` as a boolean.
-        Value::Bool(false) => "off".to_owned(),
+        Value::Bool(false) if section(&key) != SETTINGS => "off".to_owned(),
         other => other.to_string(),
     };
     values.insert(key, text);

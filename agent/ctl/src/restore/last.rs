@@ -1,4 +1,4 @@
-//! Finds the member that `restore --status` and `restore --undo` are meant for. Only that member knows of its restore.
+//! Finds the member that `restore --status` and `restore --undo` are meant for. An older agent tells nobody of its restore.
 
 use regent_client::StatusCode;
 use regent_core::MemberId;
@@ -59,8 +59,8 @@ impl<'v> LastRestores<'v> {
         }
         let names: Vec<&str> = self.silent.iter().map(|member| member.name.as_str()).collect();
         Err(Failure::OutcomeUnknown(format!(
-            "no answer from {}: a restore that was started there continues when the member returns. Repeat this command \
-             until it answers, or remove the member",
+            "no answer from {}: an agent older than 0.13 continues a restore that was started there when it returns. Repeat \
+             this command until it answers, or remove the member",
             names.join(", ")
         )))
     }

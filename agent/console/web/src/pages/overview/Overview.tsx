@@ -14,6 +14,7 @@ import { Table } from "../../ui/Table";
 import { StatusMessage } from "../databases/Status";
 import { Promotion } from "../Timeline";
 import { NoQuorum } from "./NoQuorum";
+import { Operations } from "./Operations";
 import { Resources } from "./Resources";
 import { Switchover } from "./Switchover";
 import { Topology } from "./Topology";
@@ -59,6 +60,7 @@ export function Overview() {
       ) : (
         <>
           <Figures />
+          <Operations />
           <Topology />
           <Resources />
         </>
