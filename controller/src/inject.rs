@@ -62,7 +62,7 @@ pub(crate) use migration::{FIRST_MEMBER_ID, SECRET as SOURCE_SECRET};
 pub use notifications::{NotificationFormat, NotificationTarget};
 pub use options::Options;
 pub use refusal::Refusal;
-pub(crate) use resources::parse_bytes;
+pub(crate) use resources::{parse_bytes, parse_millionths};
 pub(crate) use server_tls::SECRET as TLS_SECRET;
 pub(crate) use snapshot::verifier_pod;
 pub use template::first_pod;

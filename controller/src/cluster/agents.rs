@@ -41,6 +41,13 @@ pub enum AgentError {
     Stranger(IpAddr),
 }
 
+impl AgentError {
+    /// Whether the agent has refused the request for this reason.
+    pub(crate) fn has(&self, reason: regent_core::Reason) -> bool {
+        regent_core::Reasons::parse(&self.to_string()).has(reason)
+    }
+}
+
 /// Fetches the agent's view of the cluster.
 pub async fn view(host: IpAddr, port: u16, trust: &Trust) -> Result<View, AgentError> {
     detailed_view(host, port, trust, &[]).await

@@ -19,6 +19,7 @@ use super::connection::{Account, Credentials, secret};
 use super::kind::{Database, DatabaseStatus};
 use super::observe::{AgentClient, Observer};
 use super::observed::ObservedState;
+use super::operations::Operations;
 use super::passwords::in_cluster_secret;
 use super::plan::{FAST_REQUEUE, Plan, Step};
 use super::platform::Platform;
@@ -103,9 +104,10 @@ pub(super) async fn reconcile_stored(
     let desired = if owns_name { Box::pin(platform.prepare(&mut progress)).await } else { database.clone() };
     let mut plan = Box::pin(live_parameters::apply_and_plan(&desired, observed, agents, now)).await;
     platform.adjust(&mut plan, &progress);
-    if let Err(problem) = Box::pin(dry_run::check(client, cluster.as_str(), observed, &mut plan)).await {
+    if let Err(problem) = Box::pin(dry_run::check(client, cluster.as_str(), (observed, live), &mut plan)).await {
         plan = plan.with_problem(&problem, now);
     }
+    plan = Box::pin(Operations { agents, database, observed, live }.sync(plan, &mut progress.status.operations, now)).await;
     if plan.steps.iter().any(Step::is_at_most_once) {
         // A requested switchover, restore or upgrade must start at most once, so record it in the status before it runs. The
         // write fails if the Database has changed since it was read.
@@ -266,15 +268,8 @@ impl StepContext<'_> {
                     .map(drop)?;
             }
             Step::HandOver { pod, to } => self.agents.switch_over(pod, &switchover_request(to.clone())).await?,
-            Step::BringBack { pod, to } => {
-                return Ok(self.agents.post(pod, "/restore", &json!(requests::Restore::from(to.clone()))).await?);
-            }
-            Step::Upgrade { pod, step } => {
-                self.agents
-                    .post(pod, "/restore", &json!(requests::Restore::from(RestoreAction::Upgrade(*step))))
-                    .await
-                    .map(drop)?;
-            }
+            Step::BringBack { pod, to } => return Ok(self.agents.restore(pod, to.clone()).await?),
+            Step::Upgrade { pod, step } => self.agents.restore(pod, RestoreAction::Upgrade(*step)).await.map(drop)?,
             Step::MakeWay { pod, to } => self.agents.switch_over(pod, &switchover_request(Some(to.clone()))).await?,
             Step::Renew { pod, account, told: credentials, keep_s } => {
                 self.rotate_password(pod, *account, credentials, *keep_s).await?

@@ -272,7 +272,7 @@ fn ordinal(database: &Database, pod: &str) -> Option<i32> {
     pod.strip_prefix(name(database))?.strip_prefix('-')?.parse().ok()
 }
 
-fn is_forced(database: &Database) -> bool {
+pub(super) fn is_forced(database: &Database) -> bool {
     let annotation = database.metadata.annotations.as_ref().and_then(|all| all.get(FORCE_REPLACE));
     annotation.and_then(|value| value.parse().ok()).is_some_and(|value: i64| Some(value) == database.metadata.generation)
 }

@@ -16,8 +16,9 @@ use crate::rest::problem::Problem;
 use crate::rest::upstream::{Kind, Upstream};
 
 const CONCURRENT_ACCESS_REVIEWS: usize = 16;
-const READ_PATHS: [&str; 11] = [
+const READ_PATHS: [&str; 12] = [
     "/cluster",
+    "/operations",
     "/backups",
     "/restore",
     "/endpoints",
@@ -29,7 +30,7 @@ const READ_PATHS: [&str; 11] = [
     "/parameters",
     "/restart",
 ];
-const WRITE_PATHS: [&str; 6] = ["/switchover", "/pause", "/resume", "/backups", "/restore", "/notifications/test"];
+const WRITE_PATHS: [&str; 7] = ["/switchover", "/operations", "/pause", "/resume", "/backups", "/restore", "/notifications/test"];
 
 /// The caller's role for one database, or for the whole namespace if `name` is empty.
 ///

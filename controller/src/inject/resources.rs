@@ -101,7 +101,7 @@ pub(crate) fn parse_bytes(quantity: &str) -> Option<u64> {
 }
 
 /// Parses a Kubernetes quantity into millionths. `None` if it is invalid or has an exponent.
-pub(super) fn parse_millionths(quantity: &Value) -> Option<i128> {
+pub(crate) fn parse_millionths(quantity: &Value) -> Option<i128> {
     let text = quantity.as_str().map_or_else(|| quantity.to_string(), str::to_owned);
     let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len()));
     let factor = if unit.is_empty() { 1_000_000 } else { UNITS.iter().find(|(name, _)| *name == unit)?.1 };

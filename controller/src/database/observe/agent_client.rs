@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::OnceLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::{join, join_all};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use kube::ResourceExt as _;
 use regent_client::{Method, Reply, Request, StatusCode};
-use regent_core::backup::BackupStatus;
+use regent_core::backup::{BackupStatus, RestoreAction};
 use regent_core::switchover::DRAIN_TIMEOUT_MAX;
+use regent_core::{Reason, requests};
 use regent_journal::Reported;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -20,6 +21,9 @@ use crate::cluster::agents::{self, AgentError};
 use crate::cluster::members::View;
 use crate::cluster::trust::Trust;
 use crate::database::restore;
+
+/// The Database's other steps wait meanwhile.
+const PLANNING_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The addresses of one cluster's agents, and the credentials for them.
 pub struct AgentClient {
@@ -101,6 +105,17 @@ impl AgentClient {
         let request = Request { method: Method::POST, path: "/switchover?progress", token: None, body: Some(body) };
         let (agent, limit) = ((self.address(pod)?, self.port), agents::CHANGE_TIMEOUT + 2 * DRAIN_TIMEOUT_MAX);
         agents::send_json(agent, &self.tls_trust, request, self.tokens.iter().cloned(), limit).await.map(drop)
+    }
+
+    /// Sends a request to `/restore`, and repeats it while the member plans. That takes longer as the repository grows.
+    pub(crate) async fn restore(&self, pod: &str, target: RestoreAction) -> Result<Value, AgentError> {
+        let (body, started) = (json!(requests::Restore::from(target)), Instant::now());
+        loop {
+            match self.post(pod, "/restore", &body).await {
+                Err(error) if error.has(Reason::Preparing) && started.elapsed() < PLANNING_TIMEOUT => {}
+                reply => return reply,
+            }
+        }
     }
 
     /// Sends `request` with the cluster's token, and returns the reply whatever its status is.

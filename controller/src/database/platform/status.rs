@@ -6,6 +6,8 @@ use std::ops::Not;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::database::operations::RunningOperation;
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct PlatformStatus {
@@ -28,6 +30,9 @@ pub(crate) struct PlatformStatus {
     /// Whether the NetworkPolicy NAME-clients exists.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) clients_policy: bool,
+    /// The long operations that are running, such as a rollout, a restore or a reclone.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::database) operations: Vec<RunningOperation>,
     /// The state of `spec.site`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) site: Option<SiteStatus>,
