@@ -8,7 +8,7 @@
 
 # CI must end within 60 minutes. The other 36 are for the build, lints, unit tests, engine tests and Kubernetes API tests.
 budget_seconds: 1440
-always: [faults]
+always: [faults, mixed]
 
 # CI prefers these scenarios if a changed path contains the key. A row also covers the files that its command names.
 paths:
@@ -35,7 +35,7 @@ paths:
   agent/sys/: [privileges/files]
   agent/systemd/: [units, packages/install]
   /migrate/: [adopt, move-in, data/migration]
-  /operations: [operations]
+  /operation: [operations, transient/interrupted]
   /declared: [kube-platform/users]
   /parameters: [operations, kube-parameters]
   /partial_restore: [data/partial]
@@ -46,7 +46,7 @@ paths:
   /warming: [warming]
   charts/regent: [kube-install, alerts]
   controller/src/cluster: [kube-faults, kube-keys]
-  controller/src/database: [kube-install/database, kube-witness, kube-days, kube-growth]
+  controller/src/database: [kube-install/database, kube-mixed, kube-witness, kube-days, kube-growth]
   controller/src/database/platform: [kube-platform]
   controller/src/inject: [kube-install, kube-restore]
   controller/src/rest: [kube-objects, kube-console]
@@ -123,6 +123,16 @@ rows:
     needs: [root]
     seconds: 540
     run: chaos/transient/run.sh $ENGINE test_interrupted.py -s
+  - name: transient/older-agents
+    needs: [root]
+    engines: [postgres]
+    seconds: 420
+    run: chaos/transient/run.sh $ENGINE test_older_agents.py -s
+  - name: mixed
+    needs: [root]
+    seconds: 120
+    # CI runs a slice.
+    run: '[ "${BUILD:-}" != dev ] || export STEPS=${STEPS:-4}; chaos/transient/run.sh $ENGINE test_mixed.py -s'
   - name: transient/unlogged
     needs: [root]
     engines: [postgres]
@@ -660,6 +670,10 @@ rows:
     needs: [nodes, micromamba]
     seconds: 780
     run: chaos/pods/run.sh test_obstacles.py --engine $ENGINE
+  - name: kube-mixed
+    needs: [nodes, micromamba]
+    seconds: 780
+    run: chaos/pods/run.sh test_mixed.py --engine $ENGINE
   - name: kube-parameters
     needs: [nodes, micromamba]
     seconds: 360

@@ -73,14 +73,17 @@ class HostCluster:
             PROGRAMS / "regentctl", "--address", addresses, "--token-file", SECRET, "--token-without-tls", *args, quiet=quiet
         )
 
+    def secure_ctl(self, *args: str, hosts: list[Host] | None = None, quiet: bool = True) -> str:
+        """A change of the cluster configuration needs TLS."""
+        addresses = ",".join(f"https://{host.address}:8008" for host in hosts or self.hosts)
+        login = [f"--address={addresses}", f"--cacert={self.home}/tls/ca.pem", f"--token-file={SECRET}"]
+        return run(PROGRAMS / "regentctl", *login, *args, quiet=quiet)
+
     def configure(self, *assignments: str, host: Host | None = None) -> str:
-        """Changes the cluster configuration, which needs TLS."""
-        login = [
-            f"--address=https://{(host or self.wait_healthy()).address}:8008",
-            f"--cacert={self.home}/tls/ca.pem",
-            f"--token-file={SECRET}",
-        ]
-        return run(PROGRAMS / "regentctl", *login, "config", "set", *assignments)
+        return self.secure_ctl("config", "set", *assignments, hosts=[host or self.wait_healthy()], quiet=False)
+
+    def operations(self) -> Any:  # noqa: ANN401
+        return json.loads(wait_for("the operations", lambda: self.ctl("operations", "-o", "json")))["operations"]
 
     def view(self) -> Any:  # noqa: ANN401
         return json.loads(self.ctl("list", "-o", "json"))

@@ -1,16 +1,19 @@
-"""An accepted backup or restore survives a fault in its middle, and says truthfully what has become of it."""
+"""An accepted operation survives a fault in its middle, and says truthfully what has become of it."""
 
 import json
+import os
+import re
 import signal
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 from commands import error_of, wait_for, wait_for_answer
-from host_cluster import ClusterWithBackups, started
+from host_cluster import SERVER, ClusterWithBackups, started
 
 ROWS = "SELECT n FROM written ORDER BY n"
 
@@ -65,14 +68,72 @@ def test_backup_that_kills_its_archiver_each_time_is_reported(cluster):
     wait_for("the report", lambda: "was killed in each of 3 attempts" in error_of(lambda: cluster.ctl("backup", "status")), 120)
 
 
-def test_undo_names_a_member_that_may_be_restoring(cluster):
-    replica = replica_of(cluster)
-    others = [host for host in cluster.hosts if host != replica]
-    cluster.ctl("restore", "--latest", "--member", replica.name, "--yes", "--no-wait")
+def test_restore_that_is_cancelled_while_its_member_is_away_never_swaps(cluster):
+    primary, replica = cluster.wait_healthy(), replica_of(cluster)
+    others, target = [host for host in cluster.hosts if host != replica], now()
+    cluster.client(primary).sql("INSERT INTO written VALUES (1)")
+    wait_for("the request", lambda: cluster.ctl("restore", "--at", target, "--member", replica.name, "--yes", "--no-wait"))
     with replica.pause():
-        for arguments in (["--undo", "--yes"], ["--status"]):
-            error = error_of(lambda arguments=arguments: cluster.ctl("restore", *arguments, hosts=others))
-            assert f"no answer from {replica.name}" in error and "[OutcomeUnknown]" in error, error
+        assert "operation" in wait_for("the list", lambda: cluster.ctl("list", hosts=others))
+        assert "[OperationRunning]" in error_of(lambda: cluster.ctl("restart", "--force", "--yes", hosts=others))
+        assert "is cancelled" in cluster.ctl("restore", "--undo", "--yes", hosts=others)
+        assert json.loads(cluster.ctl("restore", "--status", "-o", "json", hosts=others))["finished"]
+    job = replica.agent_directory / "restore-step.json"
+    assert wait_for("the job's end", lambda: json.loads(job.read_text())["error"]).startswith("cancelled")
+    assert cluster.wait_healthy() == primary and cluster.client(primary).lines(ROWS) == ["1"]
+    assert "cancelled by" in error_of(lambda: cluster.ctl("operations", "follow"))
+
+
+def test_backup_can_be_followed_and_cancelled(cluster):
+    replica, before = replica_of(cluster), backups(cluster)
+
+    def request():
+        reply = wait_for("the request", lambda: cluster.ctl("backup", "now", "--member", replica.name, "-o", "json"))
+        return str(json.loads(reply)["operation"])
+
+    cancelled = request()
+    process = wait_for("the backup", lambda: next(filter(is_backup, replica.pids()), None), 60, pause=0.05)
+    os.kill(process, signal.SIGSTOP)
+    cluster.ctl("operations", "cancel", cancelled, "--yes")
+    wait_for("the archiver's signal", lambda: not re.search(r"ShdPnd:\s+0+\n", Path(f"/proc/{process}/status").read_text()))
+    os.kill(process, signal.SIGCONT)
+    assert "done" in cluster.ctl("operations", "follow", request())
+    assert len(wait_for("a new backup", lambda: backups(cluster) - before, 150)) == 1
+    cluster.ctl("backup", "status")
+
+
+def test_requested_reclone_outlasts_its_agent(cluster):
+    replica = replica_of(cluster)
+    before = (replica.volume / "data").stat().st_ino
+    with replica.server_stopped():
+        cluster.ctl("reclone", replica.name, "--force", "--yes")
+        replica.kill("agent")
+    replica.start("agent")
+    assert "reclone" in cluster.ctl("operations", "follow")
+    assert (replica.volume / "data").stat().st_ino != before
+
+
+def test_cancelled_switchover_does_not_begin_when_its_obstacle_is_gone(cluster):
+    primary, replica = cluster.wait_healthy(), replica_of(cluster)
+    with ThreadPoolExecutor(1) as pool:
+        with replica.cut_off_from(SERVER):
+            cluster.client(primary).sql("INSERT INTO written VALUES (1)")
+            error = pool.submit(error_of, lambda: cluster.switch_over(replica))
+            waiting = wait_for("its record", lambda: [found for found in cluster.operations() if found["kind"] == "switchover"])
+            cluster.ctl("operations", "cancel", str(waiting[0]["id"]), "--yes")
+        assert "cancelled" in error.result()
+    assert cluster.wait_healthy() == primary
+
+
+def test_settings_share_the_history_of_the_parameters(cluster, tmp_path):
+    cluster.configure("parameters.max_connections=120")
+    exported = cluster.secure_ctl("config", "export")
+    (tmp_path / "cluster.yaml").write_text(exported)
+    for undo in (["rollback"], ["apply", str(tmp_path / "cluster.yaml")]):
+        cluster.set_durability("async")
+        assert "settings.durability: async -> sync" in cluster.secure_ctl("config", *undo)
+        wait_for_answer(exported, lambda: cluster.secure_ctl("config", "export"))
+        assert "durability = sync" in cluster.ctl("config", "show")
 
 
 @pytest.mark.parametrize("is_request_lost", [False, True])
