@@ -35,7 +35,7 @@ paths:
   agent/sys/: [privileges/files]
   agent/systemd/: [units, packages/install]
   /migrate/: [adopt, move-in, data/migration]
-  /operation: [operations, transient/interrupted]
+  /operation: [operations, transient/recorded]
   /declared: [kube-platform/users]
   /parameters: [operations, kube-parameters]
   /partial_restore: [data/partial]
@@ -121,12 +121,16 @@ rows:
     run: chaos/transient/run.sh $ENGINE test_repair.py -s -k no_replica_can_apply
   - name: transient/interrupted
     needs: [root]
-    seconds: 540
-    run: chaos/transient/run.sh $ENGINE test_interrupted.py -s
+    seconds: 480
+    run: chaos/transient/run.sh $ENGINE test_interrupted.py -s -k 'not (cancelled or outlasts or history)'
+  - name: transient/recorded
+    needs: [root]
+    seconds: 300
+    run: chaos/transient/run.sh $ENGINE test_interrupted.py -s -k 'cancelled or outlasts or history'
   - name: transient/older-agents
     needs: [root]
     engines: [postgres]
-    seconds: 420
+    seconds: 360
     run: chaos/transient/run.sh $ENGINE test_older_agents.py -s
   - name: mixed
     needs: [root]

@@ -27,6 +27,7 @@ ARRIVALS = {
     "agent/dataops/src/restore/plan.rs": "the repository's drill record",
     "agent/runtime/src/security/passwords.rs": "the server's status",
     "agent/src/failure.rs": "an error that ends the process",
+    "controller/src/cluster/agents.rs": "an agent's refusal",
     "controller/src/cluster/members.rs": "an agent's view",
     "controller/src/database/platform/promotion.rs": "an agent's refusal",
     "controller/src/database/switchover.rs": "an agent's refusal",
