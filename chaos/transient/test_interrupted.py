@@ -167,7 +167,9 @@ def test_restores_are_no_incidents_of_the_replicas(cluster):
         cluster.wait_healthy()
         cluster.ctl("restore", "--undo", "--yes")
         cluster.wait_healthy()
+        assert "undone already" in error_of(lambda: cluster.ctl("restore", "--undo", "--yes"))
         cluster.ctl("restore", "--done", "--yes")
+        assert "deleted already" in wait_for("the repetition", lambda: cluster.ctl("restore", "--done", "--yes"))
     assert "the data were recloned" not in cluster.ctl("list") + cluster.ctl("audit")
 
 

@@ -82,8 +82,9 @@ def test_operations_with_faults():
         for number in range(1, int(os.environ.get("STEPS", "30")) + 1):
             run_step(cluster, number, rng, writers)
         rows = "SELECT count(*), sum(n) FROM written"
+        expected = cluster.client(cluster.wait_healthy()).sql(rows)
         for host in cluster.hosts:
-            commands.wait_for_answer(cluster.client(cluster.wait_healthy()).sql(rows), lambda host=host: cluster.client(host).sql(rows))
+            commands.wait_for_answer(expected, lambda host=host: cluster.client(host).sql(rows))
             for writer in writers:
                 writer.check(cluster.client(host).sql)
         assert not any("panicked" in (host.home / "log").read_text(errors="replace") for host in cluster.hosts)

@@ -13,6 +13,10 @@ def replace_agent(cluster, host, programs):
     cluster.wait_healthy()
 
 
+def switch_over(cluster, asked, *args):
+    wait_for("the switchover", lambda: cluster.ctl("switchover", "--yes", *args, hosts=[asked]))
+
+
 def test_operations_beside_older_agents():
     previous = releases.binaries(releases.PREVIOUS)
     with started(3) as cluster:
@@ -22,7 +26,7 @@ def test_operations_beside_older_agents():
         # A primary does not stay the Raft leader, so an older agent leads during some of these.
         for target in (*old, new, old[0]):
             if cluster.wait_healthy() != target:
-                wait_for("the switchover", lambda target=target: cluster.ctl("switchover", "--yes", "--to", target.name, hosts=[new]))
+                switch_over(cluster, new, f"--to={target.name}")
         cluster.wait_healthy()
         cluster.configure("durability=strict", host=new)
         assert "upgrade the agent" in error_of(lambda: cluster.secure_ctl("config", "rollback", hosts=[old[0]]))
@@ -32,7 +36,7 @@ def test_operations_beside_older_agents():
 
         for host in old:
             replace_agent(cluster, host, PROGRAMS)
-        wait_for("the switchover", lambda: cluster.ctl("switchover", "--yes", hosts=[old[1]]))
+        switch_over(cluster, old[1])
         for host in cluster.hosts:
             listed = wait_for("the operations", lambda host=host: cluster.ctl("operations", hosts=[host]))
             assert listed.count("switchover") == len(recorded), listed

@@ -72,6 +72,12 @@ pub fn obstacle(state: &ClusterState, member: MemberId, request: &RestoreAction)
         .then_some("the restoring member must become primary, and this one cannot now: choose another with --member")
 }
 
+/// Whether the last swap was a rollback. Another one would bring the restored data back.
+#[must_use]
+pub fn is_undone(state: &ClusterState) -> bool {
+    state.before.is_some_and(|retained| retained.life > state.life)
+}
+
 /// Whether `member` is to run `pg_upgrade` on its stopped data now.
 #[must_use]
 pub fn is_upgrade_due(state: &ClusterState, member: MemberId) -> bool {

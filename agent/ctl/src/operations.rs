@@ -45,12 +45,12 @@ pub(crate) enum OperationsCommand {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Listing {
+pub(crate) struct OperationList {
     /// Oldest first.
     pub(crate) operations: Vec<OperationView>,
 }
 
-impl Listing {
+impl OperationList {
     pub(crate) fn running(&self) -> impl Iterator<Item = &OperationView> {
         self.operations.iter().filter(|operation| operation.status == Status::Running)
     }
@@ -63,7 +63,7 @@ impl Listing {
 }
 
 /// Asks all given members at once, because some may be down, cut off or of an older release. Also returns the one that answered.
-pub(crate) async fn fetch(client: &Client) -> Result<(Client, Listing), Failure> {
+pub(crate) async fn fetch(client: &Client) -> Result<(Client, OperationList), Failure> {
     let ask = async |member: Client| member.get(PATH).await.map(|listing| (member, listing));
     let mut replies: FuturesUnordered<_> = client.with_min_timeout(REPLY_TIMEOUT).each_member().map(ask).collect();
     let mut failure = Failure::Usage("no member's address is known".to_owned());
@@ -95,7 +95,7 @@ pub(crate) async fn run(client: &Client, command: Option<OperationsCommand>, out
 
 pub(crate) async fn cancel(member: &Client, id: u64) -> Result<OperationView, Failure> {
     let reply = member.send_change(Method::POST, PATH, &json!({ "cancel": id })).await?;
-    let listing = Listing::deserialize(reply).map_err(|error| Failure::OutcomeUnknown(error.to_string()))?;
+    let listing = OperationList::deserialize(reply).map_err(|error| Failure::OutcomeUnknown(error.to_string()))?;
     listing.find(Some(id)).cloned()
 }
 
@@ -141,7 +141,7 @@ pub(crate) fn follow_hint(reply: &Value, otherwise: &str) -> String {
         .map_or_else(|| otherwise.to_owned(), |id| format!("`regentctl operations follow {id}` waits for it"))
 }
 
-fn table(listing: &Listing) -> String {
+fn table(listing: &OperationList) -> String {
     let row = |operation: &OperationView| {
         [
             operation.id.to_string(),

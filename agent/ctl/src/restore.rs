@@ -248,9 +248,10 @@ fn format_status(status: &RestoreStatus) -> String {
     let outcome = match (status.over, status.error.as_str()) {
         (false, _) => status.doing.clone(),
         (true, "") => "done".to_owned(),
+        (true, regent_journal::Restore::CANCELLED) => status.error.clone(),
         (true, error) => format!("failed: {error}"),
     };
-    format!("{}\n{}: {outcome}", status.said, status.wish)
+    format!("{}\n{}: {outcome}", status.said, status.wish).trim_start().to_owned()
 }
 
 impl RestoreTo {

@@ -48,6 +48,8 @@ fn build_patch(assignments: &[String]) -> Result<Value, Failure> {
             Failure::Usage(format!("'{assignment}' is not a setting: write name=value, 'regentctl config show' lists the names"))
         };
         let (name, text) = assignment.split_once('=').ok_or_else(invalid)?;
+        // The history and an export have this prefix.
+        let name = name.strip_prefix("settings.").unwrap_or(name);
         let value = serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_owned()));
         let (sections, key) = name.rsplit_once('.').map_or(("", name), |(sections, key)| (sections, key));
         if name.split('.').any(str::is_empty) {
@@ -96,7 +98,7 @@ mod tests {
 
     #[test]
     fn key_value_arguments_are_merged_into_one_json_patch() {
-        let texts = ["durability=strict", "failover.max_lag=7", "failover.min_interval_ms=null"].map(str::to_owned);
+        let texts = ["durability=strict", "settings.failover.max_lag=7", "failover.min_interval_ms=null"].map(str::to_owned);
         let expected = json!({ "durability": "strict", "failover": { "max_lag": 7, "min_interval_ms": null } });
         assert_eq!(build_patch(&texts).expect("a patch"), expected);
         for invalid in ["durability", "=1", "failover..x=1", ".x=1"] {

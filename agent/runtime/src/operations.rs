@@ -35,6 +35,7 @@ use tokio::sync::{Mutex, watch};
 
 use crate::HostProcess;
 use crate::journal::Journal;
+use crate::server::reclone::Repairs;
 use crate::shared::Shared;
 
 /// This member's side of the operations.
@@ -58,8 +59,7 @@ pub(crate) struct Operations {
     run_id: AtomicU64,
     /// The agent is shutting down for a rolling restart.
     pub(crate) restarts_agent: AtomicBool,
-    /// How many rewinds and clones this process has finished.
-    pub(crate) repairs: AtomicU64,
+    pub(crate) repairs: watch::Sender<Repairs>,
     pub(crate) journal: OnceLock<Arc<Journal>>,
 }
 
@@ -86,7 +86,7 @@ impl Operations {
             trial_server: Mutex::default(),
             run_id: AtomicU64::new(regent_node::random::number()),
             restarts_agent: AtomicBool::new(false),
-            repairs: AtomicU64::new(0),
+            repairs: watch::Sender::default(),
             journal: OnceLock::new(),
         };
         operations.resume_engine();

@@ -83,13 +83,12 @@ fn switchover_step(operation: &Operation, state: &ClusterState) -> Option<Step> 
 }
 
 fn restart_step(id: u64, restart: &RollingRestart) -> Option<Step> {
+    let last_line = || restart.log.last().map_or("waiting for the members", String::as_str).to_owned();
     Some(match &restart.error {
         _ if restart.id < id => return None,
         _ if restart.id > id => (Status::Failed, "its outcome is unknown, because another rolling restart has begun".to_owned()),
-        _ if restart.running => {
-            (Status::Running, restart.log.last().map_or("waiting for the members", String::as_str).to_owned())
-        }
-        Some(error) if error == RollingRestart::CANCELLED => (Status::Cancelled, error.clone()),
+        _ if restart.running => (Status::Running, last_line()),
+        Some(error) if error == RollingRestart::CANCELLED => (Status::Cancelled, last_line()),
         Some(error) => (Status::Failed, error.clone()),
         None => (Status::Done, "the members have restarted".to_owned()),
     })

@@ -42,7 +42,10 @@ async fn print_if_silent(client: &Client, operation: &OperationView, output: Out
     terminal::note(&format!("regentctl: this is the cluster's record of operation {}, not its member's report", operation.id));
     let step_if = |is_shown: bool| if is_shown { operation.step.clone() } else { String::new() };
     let over = operation.status != Status::Running;
-    let (doing, error) = (step_if(!over), step_if(over && operation.status != Status::Done));
+    let (doing, error) = match operation.status {
+        Status::Cancelled => (String::new(), regent_journal::Restore::CANCELLED.to_owned()),
+        status => (step_if(!over), step_if(status == Status::Failed)),
+    };
     let ended_ms = if over { operation.updated_ms } else { 0 };
     let status = RestoreStatus {
         id: operation.key.clone(),

@@ -262,7 +262,7 @@ fn warnings_are_printed_below_the_list() {
     let fixture = Fixture::new();
     fixture.fake.with_state(|state| state.cluster.members[1].warnings = vec!["PostgreSQL 14.2: upgrade it".to_owned()]);
     let list = stdout_of(&fixture.run(&["list"]));
-    assert!(list.ends_with("warning: db-2: PostgreSQL 14.2: upgrade it\n"), "{list}");
+    assert!(list.ends_with("warning: db-2: PostgreSQL 14.2: upgrade it\nthe running operations are unknown\n"), "{list}");
 }
 
 #[test]

@@ -21,8 +21,8 @@ pub(crate) use job::status;
 use regent_api::ActError;
 use regent_core::backup::{RestoreAction, RestoreOptions, UpgradeStep};
 use regent_core::operation::{Kind, Operation, OperationLog, Status};
-use regent_core::restore;
 use regent_core::view::ClusterView;
+use regent_core::{Reason, restore};
 use regent_node::state::backup_status;
 use regent_node::state::restore_request::RestoreRequest;
 use serde_json::{Value, json};
@@ -66,6 +66,10 @@ pub(crate) async fn start(
     {
         return undo_running(shared, running, actor).await;
     }
+    if *target == RestoreAction::Undo && restore::is_undone(&shared.state()) {
+        let message = "the last restore is undone already: `regentctl restore --done` deletes its data";
+        return Err(ActError::Conflict(Reason::NoRollbackData.tag(message)));
+    }
     let job = new_job(shared, target, &request);
     // Like a rehearsal, a plan and `--done` leave the servers alone.
     check_overlap(shared, &log, if is_local { Kind::Rehearsal } else { job.kind() }).await?;
@@ -82,7 +86,8 @@ pub(crate) async fn start(
         return Ok(json!({ "message": output }));
     }
     let (id, operation) = (job.id.to_string(), begin(preflight, job, actor).await?);
-    Ok(json!({ "message": output, "result": STARTED_MESSAGE, "id": id, "operation": operation }))
+    let message = format!("it has started: `regentctl operations follow {operation}` waits for it");
+    Ok(json!({ "message": message, "result": STARTED_MESSAGE, "id": id, "operation": operation }))
 }
 
 fn check_options(shared: &Shared, request: &RestoreRequest, dry_run: bool) -> Result<(), ActError> {
@@ -191,7 +196,10 @@ pub(crate) async fn progress(shared: &Shared, key: u64) -> Option<Progress> {
             let (status, reason) = outcome(&status.error);
             Progress::Ended(status, reason)
         }
-        false if is_archiver_running(shared).await => Progress::Working(status.doing + &detail),
+        // The Raft leader limits the time of a swap.
+        false if shared.state().restoring.is_some() || is_archiver_running(shared).await => {
+            Progress::Working(status.doing + &detail)
+        }
         false => Progress::Waiting(format!("{}, but `regent archive` is not running", status.doing)),
     })
 }

@@ -126,7 +126,6 @@ impl Operations {
 
     /// A rewind or a clone has removed another cause of failed starts.
     pub(crate) fn on_data_repaired(&self) {
-        self.repairs.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         self.parameters.forget_start_failures();
     }
 

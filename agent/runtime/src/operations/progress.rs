@@ -17,7 +17,7 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(shared: Arc<Shared>) {
-    let (mut states, started) = (shared.consensus().state(), Instant::now());
+    let (mut states, mut repairs, started) = (shared.consensus().state(), shared.operations.repairs.subscribe(), Instant::now());
     let (mut deadlines, mut reclones, mut cancelled_backup) = (Deadlines::default(), Reclones::default(), None);
     loop {
         let log = record::local(&shared);
@@ -40,6 +40,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         let pause = if log.running().next().is_some() { BUSY_INTERVAL } else { IDLE_INTERVAL };
         tokio::select! {
             true = async { states.wait_for(|applied| applied.state.operations.log.version != log.version).await.is_ok() } => {}
+            Ok(()) = repairs.changed() => {}
             () = tick::sleep(pause) => {}
         }
     }

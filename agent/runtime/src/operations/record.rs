@@ -56,8 +56,9 @@ pub(crate) fn local(shared: &Shared) -> OperationLog {
 
 /// The log, at least as new as this call. It fails without a quorum, so that silence never reads as "nothing runs".
 pub(crate) async fn current(shared: &Shared) -> Result<OperationLog, ActError> {
+    let unknown = || ActError::Unavailable("the operations are unknown: a majority of the agents must be up".to_owned());
     if shared.quorum_lost.load(Relaxed) {
-        return Err(ActError::Unavailable("the operations are unknown: a majority of the agents must be up".to_owned()));
+        return Err(unknown());
     }
     let leader = shared.consensus().leadership().borrow().leader;
     let asked = match leader {
@@ -68,7 +69,7 @@ pub(crate) async fn current(shared: &Shared) -> Result<OperationLog, ActError> {
     match asked.filter(|log: &OperationLog| log.version >= shared.state().operations.log.version) {
         Some(log) => Ok(log),
         // The leader is older, or is changing. A write is slower than a read, but needs nothing from it.
-        None => Ok(update(shared, |log, _, _| Ok(log.clone())).await?),
+        None => update(shared, |log, _, _| Ok(log.clone())).await.map_err(|_| unknown()),
     }
 }
 

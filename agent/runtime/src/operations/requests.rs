@@ -52,7 +52,7 @@ pub(super) async fn run(shared: &Arc<Shared>, request: OperationRequest, actor: 
 pub(crate) async fn cancel(shared: &Arc<Shared>, operation: &Operation, actor: &str) -> Result<(), ActError> {
     let is_upgrading = operation.member.is_some_and(|member| is_upgrade_due(&shared.state(), member));
     match operation.kind {
-        kind if kind.is_restart() && operation.is_running() => restart::request::cancel(shared).await,
+        kind if kind.is_restart() && operation.is_running() => restart::request::cancel(shared, actor).await,
         // `pg_upgrade` works on a copy, so the cluster can abandon it although the swap is committed.
         Kind::Upgrade if is_upgrading && operation.is_running() => {
             upgrade::cancel(shared).await?;

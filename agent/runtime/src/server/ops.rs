@@ -114,7 +114,9 @@ impl Executor {
             Op::TakeIn { now: current, life: target, new } => {
                 Ok(self.swap_data(Job::TakeIn { now: current, life: target, new }).await)
             }
-            Op::Reclone { donor, rewind } => self.reclone(donor, rewind).await.map(|()| OpOutcome::Done),
+            Op::Reclone { donor, rewind } => {
+                super::reclone::track(&self.shared, self.reclone(donor, rewind)).await.map(|()| OpOutcome::Done)
+            }
         }
     }
 

@@ -1,25 +1,41 @@
 //! Reclones as long operations. A requested one is repeated after a restart of the agent, until the clone is in place.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use regent_api::ActError;
 use regent_consensus::CallError;
 use regent_core::MemberId;
-use regent_core::message::{PeerReply, PeerRequest, ServerStatus};
+use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::operation::{AUTOMATIC, Kind, Operation, OperationLog, PROGRESS_TIMEOUT, Status};
 use regent_core::state::Phase;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
-use crate::operations::peer::{self, Request};
+use crate::operations::peer::Request;
 use crate::operations::record::{self, Progress};
 use crate::shared::Shared;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The rewinds and clones of this process.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Repairs {
+    is_running: bool,
+    finished: u64,
+}
+
 /// The key of the reclone that this process has taken up, and how many repairs it had finished by then.
 #[derive(Default)]
 pub(crate) struct Reclones(Option<(u64, u64)>);
+
+pub(super) async fn track<E>(shared: &Shared, repair: impl Future<Output = Result<(), E>>) -> Result<(), E> {
+    let repairs = &shared.operations.repairs;
+    repairs.send_modify(|repairs| repairs.is_running = true);
+    let result = repair.await;
+    repairs
+        .send_modify(|repairs| *repairs = Repairs { is_running: false, finished: repairs.finished + u64::from(result.is_ok()) });
+    result
+}
 
 fn running_on(log: &OperationLog, member: MemberId) -> Option<&Operation> {
     log.running().find(|operation| operation.kind == Kind::Reclone && operation.member == Some(member))
@@ -27,8 +43,12 @@ fn running_on(log: &OperationLog, member: MemberId) -> Option<&Operation> {
 
 /// Records an operator's request, which `member` then takes up.
 pub(crate) async fn request(shared: &Shared, member: MemberId, actor: &str) -> Result<Value, ActError> {
-    if member != shared.me && peer::call_other::<Value>(shared, member, Request::StoredOperations, CALL_TIMEOUT).await.is_err() {
-        return request_from_older_agent(shared, member).await;
+    if member != shared.me {
+        match shared.consensus().call_operation(member, &json!(Request::StoredOperations), CALL_TIMEOUT).await {
+            Ok(reply) if reply.get("Ok").is_some() => {}
+            Ok(_) | Err(CallError::Refused { .. }) => return request_from_older_agent(shared, member).await,
+            Err(error) => return Err(ActError::Conflict(format!("the agent of {member} must be up: {error}"))),
+        }
     }
     let mut operation = record::own(shared, Kind::Reclone, actor);
     (operation.member, operation.timeout_s) = (Some(member), PROGRESS_TIMEOUT.as_secs());
@@ -41,6 +61,10 @@ pub(crate) async fn request(shared: &Shared, member: MemberId, actor: &str) -> R
     });
     // The member acts on the record alone, so an unconfirmed one may still be carried out.
     let id = begun.await.map_err(|error| ActError::Unknown(format!("{error}: see `regentctl operations`")))?;
+    // A caller that waits for a healthy cluster next must not see the member as it was.
+    let is_taken_up = |log: &OperationLog| log.get(operation.key).is_none_or(|found| found.committed || !found.is_running());
+    let mut states = shared.consensus().state();
+    let _later = timeout(CALL_TIMEOUT, states.wait_for(|applied| is_taken_up(&applied.state.operations.log))).await.is_ok();
     Ok(json!({ "result": "will be recloned", "operation": id }))
 }
 
@@ -48,9 +72,6 @@ async fn request_from_older_agent(shared: &Shared, member: MemberId) -> Result<V
     match shared.consensus().call(member, PeerRequest::Reinit, CALL_TIMEOUT).await {
         Ok(PeerReply::Done) => Ok(json!({ "result": "will be recloned" })),
         Ok(other) => Err(ActError::Conflict(format!("{member} answered {other:?}"))),
-        Err(error @ CallError::Unreachable { .. }) => {
-            Err(ActError::Conflict(format!("start the agent of {member} first: {error}")))
-        }
         Err(error) if error.outcome_unknown() => Err(ActError::Unknown(format!("{member} did not answer: {error}"))),
         Err(error) => Err(ActError::Conflict(format!("{member} did not take the request: {error}"))),
     }
@@ -58,24 +79,24 @@ async fn request_from_older_agent(shared: &Shared, member: MemberId) -> Result<V
 
 impl Reclones {
     pub(crate) async fn advance(&mut self, shared: &Shared, operation: &Operation) -> Option<Progress> {
-        let (state, status, repairs) = (shared.state(), shared.status(), shared.operations.repairs.load(Relaxed));
+        let (state, status, repairs) = (shared.state(), shared.status(), *shared.operations.repairs.borrow());
         let (view, is_requested) = (&status.0, operation.actor != AUTOMATIC);
         let primary = state.primary.as_ref().filter(|primary| primary.phase == Phase::Serving).map(|primary| primary.member);
         let repairs_before = self.0.filter(|(key, _)| *key == operation.key).map(|(_, repairs)| repairs);
         Some(match repairs_before {
-            Some(before) if repairs > before => Progress::Ended(Status::Done, "the new data are in place".to_owned()),
+            Some(before) if repairs.finished > before => Progress::Ended(Status::Done, "the new data are in place".to_owned()),
             _ if primary == Some(shared.me) => Progress::Ended(Status::Failed, "the member has become primary".to_owned()),
             // A member that needs a reclone is not promoted, and a failover may need this one.
             None if is_requested && primary.is_none() => Progress::Waiting("waiting for a primary".to_owned()),
             None => {
                 record::commit(shared, operation.key, "starting", PROGRESS_TIMEOUT).await.ok()?;
-                self.0 = Some((operation.key, repairs));
+                self.0 = Some((operation.key, repairs.finished));
                 if is_requested {
                     shared.request_reclone().await;
                 }
                 return None;
             }
-            Some(_) if view.server == ServerStatus::Recloning => {
+            Some(_) if repairs.is_running => {
                 Progress::Working(format!("copied {:.0} %", view.reclone_progress.unwrap_or(0.0) * 100.0))
             }
             Some(_) if !is_requested && view.is_current_replica(state.epoch) => {
@@ -87,10 +108,8 @@ impl Reclones {
 
     /// Shows a reclone that the member has decided on by itself. It does not wait for its record.
     pub(crate) async fn record_automatic(&mut self, shared: &Shared) {
-        let repairs = shared.operations.repairs.load(Relaxed);
-        // The status lags behind the end of the last reclone.
-        let has_just_ended = self.0.take_if(|_| running_on(&record::local(shared), shared.me).is_none()).is_some();
-        if has_just_ended || self.0.is_some() || shared.status().0.server != ServerStatus::Recloning {
+        let Repairs { is_running, finished: repairs } = *shared.operations.repairs.borrow();
+        if !is_running || running_on(&record::local(shared), shared.me).is_some() {
             return;
         }
         let mut operation = record::own(shared, Kind::Reclone, AUTOMATIC);

@@ -131,7 +131,10 @@ pub(crate) fn status(agent_dir: &Path, exchange: &Path) -> Option<RestoreStatus>
         (true, _) => Some(UpgradeStep::Rehearse),
         (false, limit_s) => limit_s.map(|_| UpgradeStep::Begin),
     };
-    let (doing, output, rehearsal) = (doing.to_owned(), RestoreResult::output(exchange), backup_status::rehearsal(exchange));
+    // The archiver keeps the output of its last request only. An upgrade makes a second one.
+    let is_superseded = job.finished && upgrade.is_none() && RestoreResult::outcome(exchange, job.id).is_none();
+    let output = if is_superseded { String::new() } else { RestoreResult::output(exchange) };
+    let (doing, rehearsal) = (doing.to_owned(), backup_status::rehearsal(exchange));
     let id = job.id.to_string();
     let RestoreJob { target, finished: over, error, ended_ms, .. } = job;
     Some(RestoreStatus { id, wish: target, doing, over, error, ended_ms, said: output, kept, upgrade, rehearsal })

@@ -186,9 +186,11 @@ async fn swap_data(shared: &Shared, job: &RestoreJob) -> Result<(), String> {
     let mut reason = String::new();
     while Instant::now() < deadline {
         let state = shared.state();
-        // Otherwise the swap of a later restore could pass for this one's.
-        if let Some(ended) = state.operations.log.get(job.id).filter(|found| !found.is_running() && !found.committed) {
-            return Err(error_of(ended.status, &ended.step));
+        match state.operations.log.get(job.id).filter(|found| !found.is_running()) {
+            Some(ended) if ended.status == Status::Done => return Ok(()),
+            // Otherwise the swap of a later restore could pass for this one's.
+            Some(ended) if !ended.committed => return Err(error_of(ended.status, &ended.step)),
+            _ => {}
         }
         match swap.advance(&state, ticket) {
             Next::Wait => {}

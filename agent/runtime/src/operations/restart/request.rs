@@ -41,9 +41,9 @@ impl RestartRequest {
 }
 
 /// Stops the rolling restart after its current member.
-pub(in crate::operations) async fn cancel(shared: &Arc<Shared>) -> Result<(), ActError> {
+pub(in crate::operations) async fn cancel(shared: &Arc<Shared>, actor: &str) -> Result<(), ActError> {
     let request = RestartRequest { cancel: true, ..RestartRequest::default() };
-    let reply = run(shared, request, Kind::Restart, "").await?;
+    let reply = run(shared, request, Kind::Restart, actor).await?;
     let is_cancelled = reply["error"] == RollingRestart::CANCELLED;
     is_cancelled.then_some(()).ok_or_else(|| ActError::Conflict("it is starting or has ended: try again".to_owned()))
 }
@@ -54,7 +54,8 @@ pub(crate) async fn run(shared: &Arc<Shared>, request: RestartRequest, kind: Kin
     let last = &state.operations.restart;
     if request.cancel || last.running {
         if request.cancel && last.running && !request.dry_run {
-            let cancelled = ended(last, Some(RollingRestart::CANCELLED.to_owned()));
+            let mut cancelled = ended(last, Some(RollingRestart::CANCELLED.to_owned()));
+            cancelled.log.push(format!("cancelled by {actor}"));
             return presence.propose(shared, OperationsUpdate::Restart(cancelled.clone())).await.map(|()| describe(&cancelled));
         }
         return Ok(describe(last));
