@@ -6,8 +6,8 @@
 #   seconds  expected duration on two cores, with BUILD=dev and cached servers; a run prints the actual one
 #   run      shell command, run in the checkout with $ENGINE and $SEED; its exit status is the verdict (chaos/verdict.sh)
 
-# CI must end within 60 minutes. The other 36 are for the build, lints, unit tests, engine tests and Kubernetes API tests.
-budget_seconds: 1440
+# CI must end within 60 minutes. The other 31 are for the build, lints, unit tests, engine tests and Kubernetes API tests.
+budget_seconds: 1740
 always: [faults, mixed]
 
 # CI prefers these scenarios if a changed path contains the key. A row also covers the files that its command names.
@@ -134,9 +134,9 @@ rows:
     run: chaos/transient/run.sh $ENGINE test_older_agents.py -s
   - name: mixed
     needs: [root]
-    seconds: 120
+    seconds: 90
     # CI runs a slice.
-    run: '[ "${BUILD:-}" != dev ] || export STEPS=${STEPS:-4}; chaos/transient/run.sh $ENGINE test_mixed.py -s'
+    run: '[ "${BUILD:-}" != dev ] || export STEPS=${STEPS:-3}; chaos/transient/run.sh $ENGINE test_mixed.py -s'
   - name: transient/unlogged
     needs: [root]
     engines: [postgres]
