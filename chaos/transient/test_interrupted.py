@@ -173,6 +173,13 @@ def test_restores_are_no_incidents_of_the_replicas(cluster):
     assert "the data were recloned" not in cluster.ctl("list") + cluster.ctl("audit")
 
 
+@pytest.mark.engines("postgres")
+def test_lowering_a_limit_of_the_standbys_is_no_incident(cluster):
+    cluster.configure("parameters.max_connections=90")
+    cluster.ctl("restart", "--yes")
+    assert "failed to start" not in cluster.ctl("audit")
+
+
 def test_restore_waits_for_slow_planning(cluster):
     replica = replica_of(cluster)
     archiver = replica.processes["archiver"]

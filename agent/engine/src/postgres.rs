@@ -524,6 +524,11 @@ impl WalRecovery for Postgres {
         }
     }
 
+    fn reveals_standby_minimum(&self, log_tail: &str) -> bool {
+        let known = &self.state().min_settings;
+        settings::parse_required_minimums(log_tail).iter().any(|(name, minimum)| known.get(name) < Some(minimum))
+    }
+
     async fn assist_recovery(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError> {
         self.unblock_standby(host, source).await
     }

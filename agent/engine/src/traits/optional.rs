@@ -15,6 +15,12 @@ pub trait WalRecovery: Send + Sync {
     #[released_as(heed)]
     fn record_start_failure(&self, output: &str);
 
+    /// Whether this failed start has only revealed a limit that a standby must share with its primary. That is the one way to
+    /// learn it. Ask before [`WalRecovery::record_start_failure`].
+    fn reveals_standby_minimum(&self, _output: &str) -> bool {
+        false
+    }
+
     /// Helps a starting server that needs more WAL before it accepts connections. Called repeatedly until it does.
     ///
     /// The server streams from `source` (host and port) without acknowledging. Returns whether it has replayed all its WAL and is

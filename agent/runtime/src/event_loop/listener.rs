@@ -117,7 +117,9 @@ impl Listener {
         let gave_up = exited.code != Some(0) && exited.signal != Some(SIGKILL);
         let lacked_memory = self.oom_kills.have_grown() && exited.signal == Some(SIGKILL) && !exited.by_switch;
         let starting = gave_up && self.shared.operations.is_server_starting();
-        if let Some(recovery) = self.engine.as_ref().filter(|_| starting).and_then(|engine| engine.wal_recovery()) {
+        let recovery = self.engine.as_ref().filter(|_| starting).and_then(|engine| engine.wal_recovery());
+        let is_expected = recovery.is_some_and(|recovery| recovery.reveals_standby_minimum(&exited.tail));
+        if let Some(recovery) = recovery {
             recovery.record_start_failure(&exited.tail);
         }
         let verdict = self.engine.as_ref().filter(|_| starting).map(|engine| versions::check_log(engine.kind(), &exited.tail));
@@ -138,7 +140,7 @@ impl Listener {
         };
         tracing::warn!(reason, "Server ended");
         self.shared.verify.on_server_exit();
-        if gave_up || lacked_memory {
+        if (gave_up && !is_expected) || lacked_memory {
             self.shared.record_incident(if starting { Incident::FailedStart } else { Incident::Crash }, &reason);
         }
         if exited.code != Some(0) {
