@@ -7,6 +7,7 @@ use std::time::Duration;
 use regent_api::ActError;
 use regent_core::configuration::Configuration;
 use regent_core::state::OperationsUpdate;
+use regent_engine::{EngineError, Fault};
 use regent_node::config::Config;
 use regent_node::state::configuration as files;
 use tokio::time::timeout;
@@ -20,6 +21,8 @@ use crate::tick;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Each retry starts a trial server.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// After this many attempts, a server that does not answer is reported as not having the configuration.
+const UNANSWERED_MAX: u64 = 10;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 const CLEANUP_ROUNDS: u32 = 120;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,11 +58,16 @@ pub(crate) fn inherit(config: &mut Config) -> anyhow::Result<()> {
 }
 
 pub(super) async fn run(shared: Arc<Shared>) {
-    let (operations, mut states) = (&shared.operations, shared.consensus().state());
+    let (operations, mut states, mut unanswered) = (&shared.operations, shared.consensus().state(), 0_u64);
     loop {
         let state = shared.state();
         let committed = &state.operations.configuration;
         let results = [adopt(&shared, committed).await, parameters::reconcile(&shared).await];
+        unanswered = if results[0].is_ok() && results[1].as_ref().is_err_and(is_unanswered) { unanswered + 1 } else { 0 };
+        if (1..=UNANSWERED_MAX).contains(&unanswered) {
+            tick::sleep(POLL_INTERVAL).await;
+            continue;
+        }
         let problem = results.into_iter().find_map(Result::err).map(|error| format!("{error:#}"));
         let pause = if problem.is_some() { RETRY_DELAY } else { POLL_INTERVAL };
         let (_, before) =
@@ -75,6 +83,11 @@ pub(super) async fn run(shared: Arc<Shared>) {
             () = tick::sleep(pause) => {}
         }
     }
+}
+
+/// A server that is stopping or stalled has not refused the parameters. It gets them at its next start, or once it answers.
+fn is_unanswered(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<EngineError>().is_some_and(|error| matches!(error.fault, Fault::Unreachable | Fault::Timeout))
 }
 
 async fn adopt(shared: &Arc<Shared>, committed: &Configuration) -> anyhow::Result<()> {
