@@ -97,6 +97,11 @@ pub fn removal_obstacle(state: &ClusterState, roster: &Roster, member: MemberId,
     if state.primary.as_ref().is_some_and(|primary| primary.member == member) {
         return Some(format!("{member} is the primary: switch over first"));
     }
+    // It would end as a primary that is marked for removal, and can neither stay nor leave.
+    let switchover = state.switchover.as_ref().filter(|pending| pending.epoch == state.epoch && pending.heir.is_empty());
+    if switchover.is_some_and(|pending| pending.to.is_none_or(|to| to == member)) {
+        return Some(format!("a running switchover may make {member} the primary: try again once it has ended"));
+    }
     // A sole voter is removed only after a learner has become a voter, so count the ready learners.
     let is_ready =
         |id: &&MemberId| roster.connected.contains(*id) && roster.caught_up.contains(*id) && !state.retiring.contains(*id);

@@ -79,6 +79,16 @@ fn primary_cannot_retire_and_retiring_members_do_not_count_for_acks() {
 }
 
 #[test]
+fn member_that_a_switchover_may_promote_is_not_removed() {
+    for (to, refused) in [(Some(B), ids(&[B])), (None, ids(&[B, C]))] {
+        let mut state = cluster();
+        state.apply(Command::RequestSwitchover { epoch: state.epoch, to, allow_data_loss: false, reason: String::new() });
+        let is_refused = |id: &MemberId| removal_obstacle(&state, &roster(&[A, B, C], &[]), *id, true).is_some();
+        assert_eq!(ids(&[B, C].into_iter().filter(is_refused).collect::<Vec<_>>()), refused);
+    }
+}
+
+#[test]
 fn joining_member_becomes_a_learner_then_a_voter() {
     let mut state = cluster();
     assert_eq!(next(&state, &roster(&[A, B, C], &[])), Next::Settled);
