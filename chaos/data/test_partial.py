@@ -151,13 +151,38 @@ def test_an_interrupted_run_leaves_nothing(scene, db):
 
 @pytest.mark.engines("postgres")
 def test_a_backup_that_contains_an_earlier_copy(scene, db):
-    db.sql(f"CREATE TABLE tickets (id serial); CREATE SCHEMA {COPY}; CREATE TABLE {COPY}.tickets (id serial)")
-    db.sql("INSERT INTO tickets DEFAULT VALUES")
+    db.sql(f"CREATE SCHEMA {COPY}")
+    for schema in ("public", COPY):
+        db.sql(f"CREATE TYPE {schema}.stage AS ENUM ('{schema}'); CREATE FUNCTION {schema}.one() RETURNS int RETURN 1")
+        db.sql(f"CREATE TABLE {schema}.tickets (id serial CHECK (id >= {schema}.one()), stage {schema}.stage)")
+    db.sql("INSERT INTO tickets (stage) VALUES ('public')")
     at = f"--at={scene.cluster.archived()}"
-    db.sql(DROP_COPY)
+    db.sql(f"{DROP_COPY}; DROP TABLE tickets; DROP TYPE stage; DROP FUNCTION one")
     scene.cluster.restore(at, "--only", "app.tickets")
-    assert db.sql(f"SELECT id FROM {COPY}.tickets") == "1"
-    db.sql(f"{DROP_COPY}; DROP TABLE tickets")
+    assert db.sql(f"SELECT id || ' ' || stage FROM {COPY}.tickets") == "1 public"
+    db.sql(DROP_COPY)
+
+
+@pytest.mark.engines("postgres")
+def test_a_table_and_its_grants_are_one_transaction(scene, db):
+    db.sql("CREATE TABLE granted AS SELECT 1 AS id; GRANT SELECT ON granted TO PUBLIC")
+    scene.cluster.restore(f"--at={scene.cluster.archived()}", "--only", "app.granted")
+    same = f"SELECT relacl FROM pg_class c, {COPY}.granted t WHERE c.oid = t.tableoid AND c.xmin = t.xmin"
+    assert db.sql(same) == db.sql("SELECT relacl FROM pg_class WHERE oid = 'granted'::regclass")
+    db.sql(f"{DROP_COPY}; DROP TABLE granted")
+
+
+@pytest.mark.engines("postgres")
+def test_grants_that_the_owner_cannot_load_are_restored(scene, db):
+    db.sql("CREATE ROLE keeper; CREATE ROLE deputy; CREATE TABLE locked AS SELECT 1 AS id; CREATE TABLE lent AS TABLE locked")
+    db.sql("ALTER TABLE locked OWNER TO keeper; ALTER TABLE lent OWNER TO keeper; REVOKE ALL ON locked FROM keeper")
+    db.sql("GRANT SELECT ON lent TO deputy WITH GRANT OPTION; SET ROLE deputy; GRANT SELECT ON lent TO PUBLIC")
+    at = f"--at={scene.cluster.archived()}"
+    for table in ("locked", "lent"):
+        scene.cluster.restore(at, "--only", f"app.{table}")
+        copy, original = db.lines(f"SELECT relacl FROM pg_class WHERE relname = '{table}'")
+        assert copy == original
+    db.sql(f"{DROP_COPY}; DROP TABLE locked, lent; DROP ROLE keeper, deputy")
 
 
 @pytest.mark.engines("mysql", "mariadb")

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::error::EngineError;
 use crate::postgres::as_owner::{Id, Ids};
-use crate::postgres::session::{Row, SessionGuard};
+use crate::postgres::session::{Row, SessionGuard, identifier};
 
 const OBJECTS: &str = "SELECT classid, objid, type, identity FROM (SELECT classid, objid FROM pg_depend WHERE objid >= 16384 \
     UNION SELECT tableoid, oid FROM pg_namespace UNION SELECT tableoid, oid FROM pg_extension) o, pg_identify_object(classid, objid, 0)";
@@ -40,6 +40,20 @@ impl Object {
     /// Whether the object stores rows, so that restoring only its definition as a dependency would leave it empty.
     pub(super) fn stores_rows(&self) -> bool {
         matches!(self.kind.as_str(), "table" | "materialized view")
+    }
+
+    pub(super) fn move_sql(&self, schema: &str) -> String {
+        format!("ALTER {} {} SET SCHEMA {}", self.kind.trim_end_matches(" object"), self.identity, identifier(schema))
+    }
+
+    /// The object of the same name in another schema, which is quoted as by `quote_ident`.
+    pub(super) fn in_schema(&self, quoted: &str) -> Self {
+        let mut is_quoted = false;
+        let name = self.identity.trim_start_matches(|letter| {
+            is_quoted ^= letter == '"';
+            is_quoted || letter != '.'
+        });
+        Self { kind: self.kind.clone(), identity: format!("{quoted}{name}") }
     }
 }
 

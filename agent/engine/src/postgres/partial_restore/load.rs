@@ -17,6 +17,8 @@ pub(super) struct TableLoad {
     pub(super) owner: BTreeSet<String>,
     /// The tables with their indexes, constraints and sequences.
     pub(super) table_objects: Ids,
+    /// The grants are not part of the transaction, because they need a superuser.
+    pub(super) defers_grants: bool,
     pub(super) statistics: Ids,
     pub(super) create_schemas: String,
     /// What the tables need and the primary lacks. These objects may have other owners.
@@ -58,11 +60,10 @@ impl TableLoad {
             .map_err(|error| error.with_object("the table is restored and verified, but its privileges or statistics are not"))
     }
 
-    /// Restores privileges and extended statistics. This runs after the tables were loaded as their owner, because only a
-    /// superuser can repeat another role's grants.
+    /// Restores what the tables' owner may be unable to: deferred grants and extended statistics.
     async fn finish(&self, archive: &Archive<'_>, source: &mut SessionGuard<'_>, to: &RestoreTarget) -> Result<(), EngineError> {
         let mut entries = archive.toc.select(&self.table_objects);
-        entries.retain(|entry| entry.is_acl());
+        entries.retain(|entry| self.defers_grants && entry.is_acl());
         entries.extend(archive.toc.select(&self.statistics));
         archive.restore(source, to, &entries).await
     }

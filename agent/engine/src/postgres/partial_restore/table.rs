@@ -10,10 +10,10 @@ use super::load::TableLoad;
 use super::script::{Load, Plan, Step};
 use super::{ACTION, LONG_TIMEOUT, SHORT_TIMEOUT, check_roles, qualified, query_names};
 use crate::error::{EngineError, Fault};
-use crate::partial_restore::Part;
+use crate::partial_restore::{Part, STAGING};
 use crate::postgres::as_owner::{Ids, PG_CLASS_OID};
 use crate::postgres::compare::exact_output_sql;
-use crate::postgres::session::{Call, SessionGuard, identifier, literal};
+use crate::postgres::session::{Call, SessionGuard, literal};
 use crate::postgres::{Postgres, user_code};
 
 /// The kinds of object that move with a table that is restored into another schema.
@@ -247,10 +247,20 @@ impl Planner<'_> {
             oid_list(&(&table_objects | &needs))
         ))
         .await?;
-        for Object { kind, identity } in moved {
-            self.session
-                .run(&format!("ALTER {} {identity} SET SCHEMA {}", kind.trim_end_matches(" object"), identifier(schema)))
-                .await?;
+        self.set_aside_namesakes(&moved, schema).await?;
+        for object in moved {
+            self.session.run(&object.move_sql(schema)).await?;
+        }
+        Ok(())
+    }
+
+    /// Moves out of `schema` what has the name of one of `moved`, such as the types and functions of an earlier copy.
+    async fn set_aside_namesakes(&mut self, moved: &[&Object], schema: &str) -> Result<(), EngineError> {
+        let quoted = query_names(&mut self.session, &format!("SELECT quote_ident({}) AS name", literal(schema))).await?.concat();
+        let existing: BTreeSet<Object> = dependencies::objects(&mut self.session).await?.into_values().collect();
+        let namesakes = moved.iter().map(|object| object.in_schema(&quoted));
+        for namesake in namesakes.filter(|namesake| existing.contains(namesake) && !moved.contains(&namesake)) {
+            self.session.run(&format!("CREATE SCHEMA IF NOT EXISTS {STAGING}; {}", namesake.move_sql(STAGING))).await?;
         }
         Ok(())
     }
@@ -295,12 +305,13 @@ impl Planner<'_> {
         if self.primary_objects.is_none() {
             self.plan.steps.push(Step::Sql(format!("{}{create_schemas}", exact_output_sql())));
             self.plan.steps.push(Step::Definitions(&(&missing - &schemas) - &sequences));
-            self.add_dump_steps(&graph, &table_objects, &sequences).await?;
+            self.add_dump_steps(&graph, &table_objects, &sequences, false).await?;
             self.plan.steps.extend([Step::Definitions(statistics), Step::Sql(format!("{}{attach}", exact_output_sql()))]);
             return Ok(restored);
         }
         self.plan.steps.push(Step::Sql(format!("BEGIN;\n{}", exact_output_sql())));
-        self.add_dump_steps(&graph, &table_objects, &Ids::new()).await?;
+        let defers_grants = self.must_defer_grants(&table_objects).await?;
+        self.add_dump_steps(&graph, &table_objects, &Ids::new(), defers_grants).await?;
         self.plan.steps.push(Step::Sql(format!("{}{attach}COMMIT;\n", exact_output_sql())));
         let mut set_sequences = String::new();
         for Object { identity, .. } in sequences.iter().map(|id| &graph.objects[id]) {
@@ -312,6 +323,7 @@ impl Planner<'_> {
         self.plan.load = Load::Table(TableLoad {
             owner,
             table_objects,
+            defers_grants,
             statistics,
             create_schemas,
             missing_dependencies: missing,
@@ -321,13 +333,31 @@ impl Planner<'_> {
         Ok(restored)
     }
 
+    /// Whether the owner cannot load `table_objects` together with their grants: another role has made one, or the owner has given
+    /// up a privilege that the load may need.
+    async fn must_defer_grants(&mut self, table_objects: &Ids) -> Result<bool, EngineError> {
+        let obstacles = format!(
+            "SELECT FROM pg_class c LEFT JOIN pg_attribute ON attrelid = c.oid WHERE c.oid IN ({}) \
+             AND (EXISTS (SELECT FROM aclexplode(relacl || attacl) WHERE grantor <> relowner) \
+             OR NOT relacl @> acldefault((CASE relkind WHEN 'S' THEN 's' ELSE 'r' END)::\"char\", relowner)) LIMIT 1",
+            oid_list(table_objects)
+        );
+        Ok(!self.session.rows(&obstacles).await?.is_empty())
+    }
+
     /// Adds the steps that create, fill and compare the tables and `sequences`.
-    async fn add_dump_steps(&mut self, graph: &Graph, table_objects: &Ids, sequences: &Ids) -> Result<(), EngineError> {
+    async fn add_dump_steps(
+        &mut self,
+        graph: &Graph,
+        table_objects: &Ids,
+        sequences: &Ids,
+        defers_grants: bool,
+    ) -> Result<(), EngineError> {
         let mut args: Vec<String> =
             (&self.tables | sequences).iter().map(|id| format!("--table={}", graph.objects[id].identity)).collect();
         // Dump in UTF-8 if a table name is not ASCII, because pg_dump reads its arguments in the encoding of the dump.
         self.plan.dump_options.extend(args.iter().any(|table| !table.is_ascii()).then(|| "--encoding=UTF8".to_owned()));
-        args.extend(self.primary_objects.is_some().then(|| "--no-privileges".to_owned()));
+        args.extend(defers_grants.then(|| "--no-privileges".to_owned()));
         let dump =
             |sections: &[&str]| Step::Dump(sections.iter().map(|name| format!("--section={name}")).chain(args.clone()).collect());
         let compared = oid_list(&(table_objects | sequences).into_iter().filter(|id| id.0 == PG_CLASS_OID).collect());
