@@ -1,6 +1,6 @@
 //! Records a rollout among the agents' long operations, and shows those in the status.
 
-use regent_client::{Request, StatusCode};
+use regent_client::StatusCode;
 use regent_core::operation::{Kind as OperationKind, OperationView, Status};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use super::observed::ObservedState;
 use super::plan::{FAST_REQUEUE, Plan, name, running_primary, synced_pods};
 use super::problem::Problem;
 use super::rollout;
-use crate::cluster::agents::{AgentError, CALL_TIMEOUT};
+use crate::cluster::agents::AgentError;
 
 const PATH: &str = "/operations";
 const ROLLOUT_PATH: &str = "/operations?on_behalf_of=Database";
@@ -40,34 +40,35 @@ pub(super) struct Operations<'a> {
 }
 
 impl Operations<'_> {
-    /// Holds back a rollout that another operation excludes. Without a quorum, `shown` keeps the last known operations, and the
-    /// rollout goes on, because it may be the repair.
+    /// Holds back a rollout that another operation excludes, or may exclude. Without a quorum, `shown` keeps the last known
+    /// operations, and the rollout goes on, because it may be the repair.
     pub(super) async fn sync(&self, mut plan: Plan, shown: &mut Vec<RunningOperation>, now: &str) -> Plan {
         let view = self.observed.view.as_ref().filter(|view| view.leader.is_some());
         let Some(pod) = view.and_then(|view| running_primary(view).or_else(|| synced_pods(view).next())) else {
             shown.retain(|_| self.database.spec.running);
             return plan;
         };
-        let reply = self.agents.send(pod, Request::get(PATH), CALL_TIMEOUT).await.ok().filter(|reply| reply.status.is_success());
-        let Some(mut running) = reply.and_then(|reply| running_in(&reply.json().ok()?)) else { return plan };
-        let is_recorded = running.iter().any(|operation| operation.kind == OperationKind::Rollout);
-        let step = self.rollout_step(&plan, is_recorded);
-        if is_recorded || step.is_some() {
-            match self.agents.post(pod, ROLLOUT_PATH, &json!({ "rollout": step })).await {
-                Ok(reply) => running = running_in(&reply).unwrap_or(running),
-                Err(AgentError::Refused { status: StatusCode::CONFLICT, text, .. }) if !rollout::is_forced(self.database) => {
-                    plan.hold_pods(name(self.database));
-                    plan =
-                        plan.with_problem(&Problem::new("WaitsForOperation", format!("the pods were not changed: {text}")), now);
-                }
-                Err(error) => tracing::debug!(%error, "cannot record the rollout"),
-            }
-        }
-        if !running.is_empty() {
+        let result = self.record_rollout(pod, &plan, shown).await;
+        let obstacle = result.err().filter(|_| self.rollout_step(&plan, false).is_some()).and_then(rollout_obstacle);
+        if obstacle.is_some() || !shown.is_empty() {
             plan.again = plan.again.min(FAST_REQUEUE);
         }
+        let Some(obstacle) = obstacle.filter(|_| !rollout::is_forced(self.database)) else { return plan };
+        plan.hold_pods(name(self.database));
+        plan.with_problem(&Problem::new("WaitsForOperation", format!("the pods were not changed: {obstacle}")), now)
+    }
+
+    /// Begins, advances or ends the rollout's record as `plan` requires, and updates `shown`.
+    async fn record_rollout(&self, pod: &str, plan: &Plan, shown: &mut Vec<RunningOperation>) -> Result<(), AgentError> {
+        let mut running = running_in(&self.agents.get(pod, PATH).await?);
+        let is_recorded = running.iter().any(|operation| operation.kind == OperationKind::Rollout);
+        let (step, mut result) = (self.rollout_step(plan, is_recorded), Ok(()));
+        if is_recorded || step.is_some() {
+            let reply = self.agents.post(pod, ROLLOUT_PATH, &json!({ "rollout": step })).await;
+            result = reply.map(|reply| running = running_in(&reply));
+        }
         *shown = running.into_iter().map(RunningOperation::from).collect();
-        plan
+        result
     }
 
     /// `None` unless pods are being replaced, or are about to be.
@@ -81,14 +82,38 @@ impl Operations<'_> {
     }
 }
 
-fn running_in(reply: &Value) -> Option<Vec<OperationView>> {
-    let all = Vec::<OperationView>::deserialize(&reply["operations"]).ok()?;
-    Some(all.into_iter().filter(|operation| operation.status == Status::Running).collect())
+/// Why the pods must wait after this error. An agent that is too old, or that lacks the token or the CA, may need the rollout
+/// before it can ever answer.
+fn rollout_obstacle(error: AgentError) -> Option<String> {
+    match error {
+        AgentError::Refused { status: StatusCode::CONFLICT, text, .. } => Some(text),
+        AgentError::Refused { status, .. } if status.is_client_error() => None,
+        AgentError::Stranger(_) => None,
+        error => Some(format!("it is unknown whether an operation is running: {error}")),
+    }
+}
+
+fn running_in(reply: &Value) -> Vec<OperationView> {
+    let all = Vec::<OperationView>::deserialize(&reply["operations"]).unwrap_or_default();
+    all.into_iter().filter(|operation| operation.status == Status::Running).collect()
 }
 
 impl From<OperationView> for RunningOperation {
     fn from(view: OperationView) -> Self {
         let (id, operation) = (i64::try_from(view.id).unwrap_or(i64::MAX), view.title());
         Self { id, operation, actor: view.actor, member: view.member.unwrap_or_default(), step: view.step }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_holds_a_rollout_but_an_older_agent_does_not() {
+        let answered = |status| AgentError::Refused { address: String::new(), status, text: String::new() };
+        let errors = [StatusCode::CONFLICT, StatusCode::SERVICE_UNAVAILABLE, StatusCode::NOT_FOUND].map(answered);
+        assert_eq!(errors.map(|error| rollout_obstacle(error).is_some()), [true, true, false]);
+        assert!(rollout_obstacle(AgentError::Timeout(String::new())).is_some());
     }
 }

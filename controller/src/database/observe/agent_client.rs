@@ -100,6 +100,12 @@ impl AgentClient {
         agents::post(self.address(pod)?, self.port, &self.tls_trust, path, body, self.tokens.iter().cloned()).await
     }
 
+    /// Unlike [`Self::send`], it treats a reply that is no success as an error.
+    pub(crate) async fn get(&self, pod: &str, path: &str) -> Result<Value, AgentError> {
+        let agent = (self.address_for_reads(pod)?, self.port);
+        agents::send_json(agent, &self.tls_trust, Request::get(path), self.tokens.iter().cloned(), agents::CALL_TIMEOUT).await
+    }
+
     /// Requests a switchover. The agent answers [`AgentError::NotReady`] while it prepares, and may drain before it accepts.
     pub(crate) async fn switch_over(&self, pod: &str, body: &Value) -> Result<(), AgentError> {
         let request = Request { method: Method::POST, path: "/switchover?progress", token: None, body: Some(body) };
