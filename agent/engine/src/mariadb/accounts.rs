@@ -27,7 +27,7 @@ pub(super) const PASSWORD_RESET_DIALECT: Dialect = Dialect {
     ],
 };
 
-fn auth_clause(password: &Secret) -> String {
+pub(super) fn auth_clause(password: &Secret) -> String {
     format!("IDENTIFIED VIA mysql_native_password USING '{}'", hash(password))
 }
 

@@ -460,6 +460,25 @@ async fn accounts_have_separate_privileges_and_old_password_works_until_expiry()
 }
 
 #[tokio::test]
+async fn rotation_replays_from_a_replica_that_has_accounts_of_its_own() {
+    let cluster = Cluster::serving(&WITH_PASSWORD_POLICY, "mariadb-rotation", 3).await;
+    let mut successor = cluster.admin(1).await;
+    let local = "SET sql_log_bin = 0; CREATE USER regent_check@'127.0.0.1' IDENTIFIED BY 'Old-passw0rd'";
+    run(&mut successor, local).await.expect("an account that only m2 has");
+    cluster.wait_promotable(2).await;
+    let passwords = [MARIADB.admin_password, MARIADB.replication_password];
+    cluster.engine(0).password_rotation().change_passwords(passwords, TIMEOUT).await.expect("rotate");
+    let hashes = "SELECT COUNT(DISTINCT authentication_string) FROM mysql.user WHERE User IN ('regent', 'regent_check')";
+    wait_for(&mut successor, hashes, 1).await;
+    assert_eq!(query_int(&mut cluster.admin(0).await, "SELECT @@strict_password_validation").await, 1);
+    cluster.wait_promotable(1).await;
+    cluster.engine(1).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
+    insert(&mut cluster.client(1).await, 1).await.expect("write");
+    cluster.follow(2, 1, false).await.expect("follow m2");
+    wait_for(&mut cluster.admin(2).await, "SELECT COUNT(*) FROM t", 1).await;
+}
+
+#[tokio::test]
 async fn lost_passwords_are_reset_and_servers_resume() {
     support::password_reset::check(&WITH_PASSWORD_POLICY, "mariadb-reset-login").await;
 }
