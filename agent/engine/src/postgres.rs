@@ -529,6 +529,10 @@ impl WalRecovery for Postgres {
         settings::parse_required_minimums(log_tail).iter().any(|(name, minimum)| known.get(name) < Some(minimum))
     }
 
+    async fn lacks_standby_minimum(&self, host: &dyn Host, deadline: Duration) -> Result<bool, EngineError> {
+        self.is_below_primary(host, Call::new("compare the limits with the primary's", deadline)).await
+    }
+
     async fn assist_recovery(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError> {
         self.unblock_standby(host, source).await
     }

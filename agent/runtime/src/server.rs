@@ -13,6 +13,7 @@ pub(crate) mod inspector;
 pub(crate) mod mount_guard;
 pub(crate) mod oom_kills;
 pub(crate) mod ops;
+mod paused_replay;
 pub(crate) mod preflight;
 pub(crate) mod primary_probe;
 pub(crate) mod probes;

@@ -291,10 +291,27 @@ impl Postgres {
         Some(FileContent { path: self.config.run_dir.join(DONOR_CA), text })
     }
 
-    pub(super) async fn read_shutdown_position(&self, host: &dyn Host) -> Result<Option<Position>, EngineError> {
+    async fn read_control_file(&self, host: &dyn Host) -> Result<String, EngineError> {
         let args = vec!["-D".to_owned(), self.config.data_dir.display().to_string()];
-        let text = run_tool_for_output(host, "run pg_controldata", Tool::PgControldata, args).await?;
-        let Some((timeline, checkpoint)) = shutdown_checkpoint(&text) else { return Ok(None) };
+        run_tool_for_output(host, "run pg_controldata", Tool::PgControldata, args).await
+    }
+
+    /// A standby stores its primary's limits in the control file before it pauses for them. SQL does not show those.
+    pub(super) async fn is_below_primary(&self, host: &dyn Host, call: Call) -> Result<bool, EngineError> {
+        let control = self.read_control_file(host).await?;
+        let is_lower = |line: &str| {
+            let (label, required) = line.split_once(" setting:")?;
+            let name = label.replace("xact", "transaction");
+            let required: u64 =
+                required.trim().parse().ok().filter(|_| settings::STANDBY_MINIMUM_PARAMETERS.contains(&&*name))?;
+            Some(format!(" OR current_setting('{name}')::bigint < {required}"))
+        };
+        let sql = format!("SELECT (false{})::text AS is_lower", control.lines().filter_map(is_lower).collect::<String>());
+        Ok(self.status.lock(call).await?.row(&sql).await?.flag("is_lower"))
+    }
+
+    pub(super) async fn read_shutdown_position(&self, host: &dyn Host) -> Result<Option<Position>, EngineError> {
+        let Some((timeline, checkpoint)) = shutdown_checkpoint(&self.read_control_file(host).await?) else { return Ok(None) };
         // The history file cannot be read while the server is stopped, so use the cached history.
         let ancestors = match timeline {
             1 => Vec::new(),

@@ -21,10 +21,8 @@ const DIAGNOSE_AFTER: Duration = Duration::from_secs(2);
 /// every `wal_retrieve_retry_interval`, and streams briefly each time.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// The error reported for paused WAL replay. A standby pauses replay if certain parameters are lower than its primary's. If
-/// replay is resumed, the server exits, and the agent raises those parameters at the next start
-/// ([`super::settings::parse_required_minimums`]). The restart is left to the operator, because all replicas may be affected and
-/// commits would wait for them.
+/// The error reported for paused WAL replay. A standby pauses replay if certain parameters are lower than its primary's. The
+/// agent raises those parameters at the next start ([`super::settings::parse_required_minimums`]).
 const REPLAY_PAUSED_MESSAGE: &str = "WAL replay is paused, manually or because max_connections or a similar setting is lower than the \
      primary's: restart this server, one replica at a time";
 

@@ -21,6 +21,15 @@ pub trait WalRecovery: Send + Sync {
         false
     }
 
+    /// Whether this running standby has replayed a limit of its primary that is higher than its own. Only a restart ends the pause
+    /// that follows.
+    ///
+    /// # Errors
+    /// The server or the supervisor did not answer. Safe to retry.
+    async fn lacks_standby_minimum(&self, _host: &dyn Host, _deadline: Duration) -> Result<bool, EngineError> {
+        Ok(false)
+    }
+
     /// Helps a starting server that needs more WAL before it accepts connections. Called repeatedly until it does.
     ///
     /// The server streams from `source` (host and port) without acknowledging. Returns whether it has replayed all its WAL and is
