@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use regent_api::ActError;
 use regent_core::operation::{Kind, Operation, Status};
-use regent_core::restore::is_upgrade_due;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -50,11 +49,10 @@ pub(super) async fn run(shared: &Arc<Shared>, request: OperationRequest, actor: 
 
 /// After a success the operation takes no further step, even if its member is away and returns.
 pub(crate) async fn cancel(shared: &Arc<Shared>, operation: &Operation, actor: &str) -> Result<(), ActError> {
-    let is_upgrading = operation.member.is_some_and(|member| is_upgrade_due(&shared.state(), member));
     match operation.kind {
         kind if kind.is_restart() && operation.is_running() => restart::request::cancel(shared, actor).await,
         // `pg_upgrade` works on a copy, so the cluster can abandon it although the swap is committed.
-        Kind::Upgrade if is_upgrading && operation.is_running() => {
+        Kind::Upgrade if operation.committed && operation.view(&shared.state()).cancellable => {
             upgrade::cancel(shared).await?;
             record::end(shared, operation.key, Status::Cancelled, &format!("cancelled by {actor}")).await;
             Ok(())
