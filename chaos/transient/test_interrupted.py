@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from commands import error_of, wait_for, wait_for_answer
+from commands import error_of, wait_for, wait_for_answer, wait_for_success
 from host_cluster import SERVER, ClusterWithBackups, started
 
 ROWS = "SELECT n FROM written ORDER BY n"
@@ -113,6 +113,36 @@ def test_requested_reclone_outlasts_its_agent(cluster):
     assert (replica.volume / "data").stat().st_ino != before
 
 
+def test_failover_to_a_fresh_clone_leaves_no_gap_in_the_archive(cluster):
+    def set_interval(seconds, hosts):
+        for host in hosts:
+            config = json.loads((host.home / "regent.yaml").read_text())
+            config["backup"]["interval_s"] = seconds
+            (host.home / "regent.yaml").write_text(json.dumps(config))
+            host.kill("archiver")
+            host.start("archiver")
+
+    primary = cluster.wait_healthy()
+    replicas = [host for host in cluster.hosts if host != primary]
+    set_interval(3600, [primary])
+    target = now()
+    for row, replica in enumerate(replicas):
+        cluster.client(primary).sql(f"INSERT INTO written VALUES ({row})")
+        cluster.ctl("reclone", replica.name, "--force", "--yes")
+        cluster.ctl("operations", "follow")
+        wait_for("both replicas", lambda: len(cluster.view()["sync"]["members"]) == 2 and cluster.wait_healthy())
+    with primary.all_killed():
+        wait_for("the failover", lambda: cluster.view()["primary"] != primary.number and cluster.view()["serving"]["ok"])
+
+        def window():
+            status = json.loads(cluster.ctl("backup", "status", "-o", "json"))
+            return status["member"] != primary.name and status["restorable_ms"] > killed_ms and status["window"]
+
+        killed_ms = time.time() * 1000
+        assert len(wait_for("the new primary's upload", window, 120)) == 1
+        cluster.ctl("restore", "--at", target, "--dry-run")
+
+
 def test_cancelled_switchover_does_not_begin_when_its_obstacle_is_gone(cluster):
     primary, replica = cluster.wait_healthy(), replica_of(cluster)
     with ThreadPoolExecutor(1) as pool:
@@ -178,6 +208,20 @@ def test_lowering_a_limit_of_the_standbys_is_no_incident(cluster):
     cluster.configure("parameters.max_connections=90")
     cluster.ctl("restart", "--yes")
     assert "failed to start" not in cluster.ctl("audit")
+
+
+@pytest.mark.engines("postgres")
+def test_replicas_follow_a_primary_that_has_a_higher_limit(cluster):
+    primary, replica = cluster.wait_healthy(), replica_of(cluster)
+    cluster.configure("parameters.max_connections=129")
+    cluster.ctl("restart", "--member", replica.name, "--yes")
+    cluster.wait_healthy()
+    with primary.lost():
+        wait_for_success("the failover", lambda: cluster.client(replica).sql("INSERT INTO written VALUES (1)"), 60)
+        wait_for("the pause", lambda: "WAL replay is paused" in cluster.ctl("list"), 60)
+    for host in cluster.hosts:
+        wait_for_answer(["1"], lambda host=host: cluster.client(host).lines(ROWS), 60)
+    assert cluster.wait_healthy() == replica
 
 
 def test_restore_waits_for_slow_planning(cluster):

@@ -8,6 +8,7 @@ mod agent_requests;
 mod backup_attempt;
 mod backup_schedule;
 mod base_backups;
+mod directory_watch;
 mod disposals;
 mod drill_schedule;
 mod drills;
@@ -30,6 +31,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context as _;
 use base_backups::BaseBackups;
 pub use base_backups::terminate;
+use directory_watch::DirectoryWatch;
 use jiff::{SignedDuration, Timestamp};
 use primary::PrimaryTasks;
 pub use process::ArchiverProcess;
@@ -99,6 +101,7 @@ struct Archiver {
     /// The agent's last cluster view, kept because the final upload may come after the agent has exited.
     last_view: Option<ClusterView>,
     config_source: ConfigSource,
+    requests: DirectoryWatch,
     /// When the primary's backup status was last polled.
     polled_at: Option<Instant>,
     backups: BaseBackups,
@@ -259,6 +262,7 @@ impl Archiver {
             last_history: None,
             last_view: None,
             config_source: source.clone(),
+            requests: DirectoryWatch::of(config.exchange()),
             polled_at: None,
             config,
             data_dir: data,
@@ -329,6 +333,7 @@ impl Archiver {
             };
             tokio::select! {
                 () = sleep_until(next) => return,
+                () = agent_requests::await_upload_request(&self.requests, self.config.exchange()) => return,
                 () = shutdown::await_final_position(self.config.exchange()), if !has_final_position => return,
                 report = report => self.status.apply_report(report),
             }

@@ -1,5 +1,6 @@
 //! The agent's part in backups, restores, major upgrades and CDC.
 
+pub(crate) mod archive_flush;
 pub(crate) mod backup;
 pub(crate) mod cdc;
 mod log_purge;

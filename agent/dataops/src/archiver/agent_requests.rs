@@ -1,4 +1,5 @@
-//! The archiver's part in routine operations: it tries a new backup configuration, and restarts after an upgrade.
+//! The archiver's part in routine operations: it tries a new backup configuration, uploads ahead of schedule, and restarts after
+//! an upgrade.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -9,9 +10,12 @@ use anyhow::Context as _;
 use regent_archive::Repository;
 use regent_core::configuration::{Values, section};
 use regent_node::config::source::ConfigSource;
+use regent_node::state::backup_status::UPLOAD_FILE;
 use regent_node::state::configuration::{self, CHECK_REPLY_FILE, CHECK_REQUEST_FILE, RESTART_ARCHIVER_FILE};
 use regent_sys::fs;
 use tokio::time::{sleep, timeout};
+
+use super::directory_watch::DirectoryWatch;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -21,6 +25,12 @@ pub(super) fn cluster_values(exchange: &Path) -> Values {
     let mut values = configuration::read(exchange).unwrap_or_default().values;
     values.retain(|key, _| section(key) == "backup");
     values
+}
+
+pub(super) async fn await_upload_request(watch: &DirectoryWatch, exchange: &Path) {
+    while fs::remove_file(exchange.join(UPLOAD_FILE)).is_err() {
+        watch.changed().await;
+    }
 }
 
 pub(super) fn is_restart_requested(exchange: &Path) -> bool {

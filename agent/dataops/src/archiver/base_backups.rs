@@ -27,8 +27,6 @@ use crate::backup::heartbeat::HeartbeatMonitor;
 use crate::backup::report;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// A backup without progress for this long is considered hung. Reading all tables may take a day.
-const STALL_TIMEOUT: Duration = Duration::from_secs(26 * 3600);
 /// How long a primary waits for an unavailable replica, which is often just restarting, before running dumps and scrubs itself.
 const REPLICA_GRACE: Duration = Duration::from_secs(1800);
 
@@ -181,7 +179,8 @@ impl BaseBackups {
     }
 
     fn start(&mut self, request: Option<u64>, status: &mut StatusWriter) {
-        let _stale = fs::remove_file(self.shared_dir.join(backup_request::HEARTBEAT_FILE));
+        let heartbeat_file = self.shared_dir.join(backup_request::HEARTBEAT_FILE);
+        let _stale = fs::remove_file(&heartbeat_file);
         let (attempt, asked) = (BackupAttempt::begin(&self.shared_dir, request, Timestamp::now()), request.is_some());
         // A request that has arrived meanwhile gets its own backup.
         if asked && backup_request::pending(&self.shared_dir) == request {
@@ -192,7 +191,7 @@ impl BaseBackups {
         match Command::new(binary).arg("backup").args(&self.config_args).spawn() {
             Ok(child) => {
                 tracing::info!(asked, "Starting a base backup");
-                self.running = Some((child, HeartbeatMonitor::of(&self.shared_dir), attempt));
+                self.running = Some((child, HeartbeatMonitor::of(heartbeat_file), attempt));
                 self.attempts.record_start();
                 status.set_activity("taking a base backup");
             }
@@ -209,7 +208,7 @@ impl BaseBackups {
         let Some((child, heartbeat, attempt)) = &mut self.running else { return };
         let (attempt, is_cancelled) = (*attempt, attempt.is_cancelled(&self.shared_dir));
         let failure = match child.try_wait() {
-            Ok(None) if !is_cancelled && heartbeat.stalled_for() < STALL_TIMEOUT => return,
+            Ok(None) if !is_cancelled && !heartbeat.is_stalled() => return,
             Ok(None) => {
                 terminate(child);
                 return;

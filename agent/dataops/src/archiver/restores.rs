@@ -21,12 +21,13 @@ use regent_node::config::source::ConfigSource;
 use regent_node::state::restore_request::{OUTPUT_FILE, REQUEST_FILE, RestoreRequest, RestoreResult};
 use regent_sys::file::{create_shared, write_shared};
 use regent_sys::fs;
-use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
-use tokio::net::unix::pipe;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
+
+use super::directory_watch::DirectoryWatch;
+use crate::backup::heartbeat::{HeartbeatMonitor, STALL_TIMEOUT};
 
 const ATTEMPTS_FILE: &str = "restore-begun.json";
 /// Maximum attempts per restore request. The limit is low because each attempt copies everything again, and a restore that
@@ -35,8 +36,6 @@ const MAX_ATTEMPTS: u32 = 3;
 const CHILD_POLL: Duration = Duration::from_millis(100);
 /// Delay before a killed restore is retried, so that its temporary server has time to exit.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Polling interval for volumes that deliver no inotify events.
-const FALLBACK_POLL: Duration = Duration::from_secs(10);
 
 /// Counts the attempts for one restore request. The count has its own file, because the agent may overwrite the request file at
 /// any moment.
@@ -55,10 +54,9 @@ pub(super) struct RestoreWorker(JoinHandle<()>);
 struct RunningRestore {
     id: u64,
     child: Child,
+    /// Each line of output counts as progress.
+    output: HeartbeatMonitor,
 }
-
-/// An inotify watch for files that are renamed into a directory.
-struct DirectoryWatch(Option<pipe::Receiver>);
 
 /// Whether a restore was requested and has not finished.
 pub(super) fn is_pending(dir: &Path) -> bool {
@@ -98,11 +96,7 @@ async fn serve(config_args: Vec<OsString>, dir: PathBuf) {
             drop(running.take());
             match RunningRestore::start(&request, &config_args, &dir) {
                 Ok(started) => running = Some(started),
-                Err(error) => {
-                    tracing::error!(error = format!("{error:#}"), "Cannot start the restore");
-                    let _written = create_shared(&dir.join(OUTPUT_FILE)).and_then(|mut log| write!(log, "{error:#}"));
-                    finish(request.id, false, &dir);
-                }
+                Err(error) => fail(request.id, &format!("{error:#}"), &dir),
             }
         }
         let Some(run) = &mut running else {
@@ -110,7 +104,12 @@ async fn serve(config_args: Vec<OsString>, dir: PathBuf) {
             continue;
         };
         match run.child.try_wait() {
-            Ok(None) => sleep(CHILD_POLL).await,
+            Ok(None) if !run.output.is_stalled() => sleep(CHILD_POLL).await,
+            Ok(None) => {
+                let id = run.id;
+                running = None;
+                fail(id, &format!("the restore has made no progress for {} hours", STALL_TIMEOUT.as_secs() / 3600), &dir);
+            }
             // Retry after SIGKILL instead of reporting a failure. A killed restore leaves no error message to report, and the
             // archiver itself may be killed next.
             Ok(Some(status)) if status.signal() == Some(Signal::KILL.as_raw()) => {
@@ -126,6 +125,12 @@ async fn serve(config_args: Vec<OsString>, dir: PathBuf) {
             }
         }
     }
+}
+
+fn fail(id: u64, error: &str, dir: &Path) {
+    tracing::error!(error, "The restore failed");
+    let _written = create_shared(&dir.join(OUTPUT_FILE)).and_then(|mut log| write!(log, "{error}"));
+    finish(id, false, dir);
 }
 
 /// Writes the result before removing the request, so that a restore without a result is repeated.
@@ -145,7 +150,8 @@ impl RunningRestore {
         let mut command = Command::new(regent_node::own_binary::path());
         command.arg("restore").args(config_args).arg("--beside").arg("--bound-to").arg(std::process::id().to_string());
         command.args(args).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        Ok(Self { id: request.id, child: command.spawn().context("cannot start `regent restore`")? })
+        let child = command.spawn().context("cannot start `regent restore`")?;
+        Ok(Self { id: request.id, child, output: HeartbeatMonitor::of(dir.join(OUTPUT_FILE)) })
     }
 }
 
@@ -157,29 +163,10 @@ impl Drop for RunningRestore {
     }
 }
 
-impl DirectoryWatch {
-    fn of(dir: &Path) -> Self {
-        let watch = || -> std::io::Result<pipe::Receiver> {
-            let watch = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-            inotify::add_watch(&watch, dir, WatchFlags::MOVED_TO)?;
-            // An inotify descriptor can be read like a pipe.
-            pipe::Receiver::from_owned_fd_unchecked(watch)
-        };
-        Self(watch().inspect_err(|error| tracing::debug!(%error, "Falling back to polling for restore requests")).ok())
-    }
-
-    /// Returns when a file may have been written.
-    async fn changed(&self) {
-        let Some(watch) = &self.0 else { return sleep(FALLBACK_POLL / 10).await };
-        if let Ok(Ok(())) = timeout(FALLBACK_POLL, watch.readable()).await {
-            while watch.try_read(&mut [0; 4096]).is_ok_and(|read| read > 0) {}
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use regent_core::backup::RestoreAction;
+    use tokio::time::timeout;
 
     use super::*;
 
@@ -205,7 +192,7 @@ mod tests {
         };
         assert_eq!(request.args(), ["--before=x --into-file=y", "--founding=a --done", "--dry-run"]);
         request.submit(dir.path()).expect("written");
-        timeout(FALLBACK_POLL / 2, watcher.changed()).await.expect("the watcher is notified");
+        timeout(Duration::from_secs(5), watcher.changed()).await.expect("the watcher is notified");
         assert_eq!(RestoreRequest::read(dir.path()), Some(request));
         finish(7, true, dir.path());
         assert_eq!(

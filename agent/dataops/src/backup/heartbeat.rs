@@ -11,6 +11,8 @@ use regent_supervisor::used_bytes;
 use regent_sys::fs;
 use tokio::time::{Instant, sleep};
 
+/// A backup or restore without progress for this long is considered hung. Reading all tables may take a day.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(26 * 3600);
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
 const SIZE_POLL: Duration = Duration::from_secs(60);
 
@@ -20,7 +22,7 @@ pub(crate) struct Heartbeat {
     last_beat: Mutex<Option<Instant>>,
 }
 
-/// Used by the parent process to detect a stalled backup.
+/// Used by the parent process to detect a stalled backup or restore, from the changes of a file.
 pub(crate) struct HeartbeatMonitor {
     file: PathBuf,
     mtime: Option<SystemTime>,
@@ -73,18 +75,17 @@ impl Heartbeat {
 }
 
 impl HeartbeatMonitor {
-    pub(crate) fn of(directory: &Path) -> Self {
-        let file = directory.join(FILE);
+    pub(crate) fn of(file: PathBuf) -> Self {
         Self { mtime: modified_at(&file), file, last_progress: Instant::now() }
     }
 
-    /// Time since the last progress. Uses the monotonic clock, because the wall clock may be adjusted.
-    pub(crate) fn stalled_for(&mut self) -> Duration {
+    /// Uses the monotonic clock, because the wall clock may be adjusted.
+    pub(crate) fn is_stalled(&mut self) -> bool {
         let now = modified_at(&self.file);
         if now != self.mtime {
             (self.mtime, self.last_progress) = (now, Instant::now());
         }
-        self.last_progress.elapsed()
+        self.last_progress.elapsed() >= STALL_TIMEOUT
     }
 }
 
@@ -99,11 +100,10 @@ mod tests {
     #[test]
     fn heartbeat_resets_the_stall_time() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (heartbeat, mut monitor) = (Heartbeat::of(dir.path()), HeartbeatMonitor::of(dir.path()));
-        let second = Duration::from_secs(1);
-        monitor.last_progress -= second;
-        assert!(monitor.stalled_for() >= second);
+        let (heartbeat, mut monitor) = (Heartbeat::of(dir.path()), HeartbeatMonitor::of(dir.path().join(FILE)));
+        monitor.last_progress -= STALL_TIMEOUT;
+        assert!(monitor.is_stalled());
         heartbeat.beat("copying");
-        assert!(monitor.stalled_for() < second);
+        assert!(!monitor.is_stalled());
     }
 }

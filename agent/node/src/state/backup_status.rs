@@ -13,6 +13,8 @@ pub const FILE: &str = "backup.json";
 pub const REQUEST_FILE: &str = "backup.wanted";
 /// A command that has changed the repository creates this file, so that the archiver reads the repository again.
 pub const RESCAN_FILE: &str = "backup.rescan";
+/// Renaming a file to this name makes the archiver upload the new WAL or binlog at once.
+pub const UPLOAD_FILE: &str = "backup.upload";
 /// The file with the result of the last upgrade rehearsal: a trial PostgreSQL major upgrade on a copy of the data. It is in the
 /// directory that the agent and the archiver share.
 pub const REHEARSAL: &str = "upgrade.json";

@@ -128,7 +128,7 @@ pub(super) async fn is_archiving(shared: &Shared) -> bool {
     shared.operations.config().backup.is_some() || read_status(shared).await.is_some_and(is_active)
 }
 
-async fn read_status(shared: &Shared) -> Option<BackupStatus> {
+pub(super) async fn read_status(shared: &Shared) -> Option<BackupStatus> {
     let exchange = shared.exchange_dir.clone();
     tokio::task::spawn_blocking(move || backup_status::read(&exchange)).await.ok().flatten()
 }

@@ -61,6 +61,8 @@ pub(crate) enum Request {
     CurrentOperations,
     /// Name the unlogged tables that have rows.
     UnloggedTables,
+    /// As the primary, reply once the archive has everything that was written so far.
+    ArchiveNow,
 }
 
 /// Boxed, because some requests make further calls.
@@ -81,6 +83,7 @@ fn answer(shared: &Arc<Shared>, from: MemberId, request: Request) -> BoxFuture<'
             Request::StoredOperations => json!(shared.state().operations.log),
             Request::CurrentOperations => json!(record::read_as_leader(shared).await?),
             Request::UnloggedTables => json!(switchover::own_unlogged_tables(shared).await),
+            Request::ArchiveNow => json!(crate::data::archive_flush::flush(shared).await?),
             Request::Warm => json!(warming::demand(shared).await),
             Request::WarmingStatus => json!(warming::own_status(shared).await),
             Request::PrepareProxies { to, policy } => json!(switchover::primary::prepare(shared, to, policy).await),

@@ -103,6 +103,9 @@ impl Executor {
             self.shared.record_incident(crate::server::incidents::Incident::Reclone, &before.0.why_not);
         }
         tracing::info!("Replaced the data directory with the clone");
+        if !primary.is_source() {
+            crate::data::archive_flush::after_clone(&self.shared, primary).await;
+        }
         Ok(())
     }
 
