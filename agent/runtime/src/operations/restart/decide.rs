@@ -21,6 +21,8 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(900);
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A requested switchover that has not begun a new epoch by then was refused.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Lowering a limit restarts a replica twice, and once more after each failover.
+const RESTARTS_PER_MEMBER_MAX: usize = 4;
 
 pub(super) type Statuses = BTreeMap<MemberId, Status>;
 
@@ -178,7 +180,7 @@ pub(super) fn next_step(state: &ClusterState, statuses: &Statuses) -> Decision {
         return Decision::Record(ended(restart, None));
     };
     let is_queued = restart.queue.contains(&primary);
-    let must_lower = status.lowers_standby_limit && !restart.restarted_in_place && (is_queued || restart.switchover.is_some());
+    let must_lower = status.lowers_standby_limit && may_restart_in_place(state, is_queued);
     let has_successor = restart.participants.iter().any(|id| state.is_candidate(*id));
     if must_lower && !(is_queued && status.needs_new_agent() && has_successor) {
         let mut next = begin_member(state, primary, status, true);
@@ -186,6 +188,9 @@ pub(super) fn next_step(state: &ClusterState, statuses: &Statuses) -> Decision {
             state.databases().map(|(id, _)| id).filter(|id| *id != primary && restart.participants.contains(id)).collect();
         next.queue.extend(status.needs_new_agent().then_some(primary));
         Decision::Record(next)
+    } else if !is_queued && status.lowers_standby_limit && restart.restarted_in_place {
+        let error = format!("{} still runs with the higher limit: repeat the command", name(state, primary));
+        Decision::Record(ended(restart, Some(error)))
     } else if !is_queued {
         Decision::Record(ended(restart, None))
     } else if !has_successor {
@@ -197,6 +202,16 @@ pub(super) fn next_step(state: &ClusterState, statuses: &Statuses) -> Decision {
         next.switchover = Some(state.epoch);
         Decision::SwitchOver(next)
     }
+}
+
+/// A failover after the restart in place promotes a server that may still have the higher limit, which all must then share again.
+fn may_restart_in_place(state: &ClusterState, is_queued: bool) -> bool {
+    let restart = &state.operations.restart;
+    if !restart.restarted_in_place {
+        return is_queued || restart.switchover.is_some();
+    }
+    let has_moved = state.history.back().is_some_and(|entry| entry.former != Some(entry.member));
+    has_moved && (restart.completed as usize) < RESTARTS_PER_MEMBER_MAX * restart.participants.len()
 }
 
 fn begin_member(state: &ClusterState, member: MemberId, status: &Status, in_place: bool) -> RollingRestart {

@@ -1,10 +1,24 @@
-use regent_core::state::{MemberInfo, Phase, Primary};
+use regent_core::state::{HistoryEntry, MemberInfo, Outcome, Phase, Primary, PromotionReason};
 use regent_core::{EngineKind, Epoch};
 
 use super::*;
 
 fn promote(state: &mut ClusterState, member: u64) {
     let (member, epoch) = (MemberId(member), Epoch(state.epoch.0 + 1));
+    let (former, reason, outcome) = (primary(state), PromotionReason::Switchover, Outcome::Served);
+    let (phases_ms, why) = Default::default();
+    state.history.push_back(HistoryEntry {
+        epoch,
+        member,
+        former,
+        reason,
+        at_ms: 0,
+        outcome,
+        phases_ms,
+        lost: 0,
+        why,
+        in_vain: 0,
+    });
     let (phase, origin) = (Phase::Serving, String::new());
     state.primary =
         Some(Primary { member, epoch, phase, origin, alone: false, longest_lease_ms: 0, began_at: None, handed_over: None });
@@ -13,6 +27,11 @@ fn promote(state: &mut ClusterState, member: u64) {
 
 /// Restarts `count` members that begin with `status`, and returns the steps. `restarted` sets the status after a restart.
 fn steps(count: u64, status: &Status, restarted: impl Fn(MemberId, &mut Status)) -> String {
+    steps_with_failovers(count, status, restarted, 0)
+}
+
+/// The first `failovers` restarts in place end with another primary.
+fn steps_with_failovers(count: u64, status: &Status, restarted: impl Fn(MemberId, &mut Status), mut failovers: u32) -> String {
     let ids: Vec<MemberId> = (1..=count).map(MemberId).collect();
     let members = ids.iter().map(|id| (*id, MemberInfo { name: id.to_string(), ..MemberInfo::default() })).collect();
     let mut state = ClusterState { members, ..ClusterState::default() };
@@ -43,10 +62,15 @@ fn steps(count: u64, status: &Status, restarted: impl Fn(MemberId, &mut Status))
                 continue;
             }
         };
-        if let Some(step) = state.operations.restart.current.as_ref().filter(|_| state.operations.restart.error.is_none()) {
+        if let Some(step) = state.operations.restart.current.clone().filter(|_| state.operations.restart.error.is_none()) {
             steps.push(format!("{}{}", step.member, step.in_place.map_or("", |_| "-in-place")));
             let status = statuses.get_mut(&step.member).unwrap();
             (status.run_id, status.regent_outdated) = (status.run_id + 1, false);
+            if step.in_place.is_some() {
+                status.lowers_standby_limit = failovers > 0;
+                promote(&mut state, if failovers > 0 { step.member.0 % count + 1 } else { step.member.0 });
+                failovers = failovers.saturating_sub(1);
+            }
             restarted(step.member, status);
         }
     }
@@ -66,6 +90,14 @@ fn lower_standby_limit_reaches_the_primary_before_the_replicas() {
     let lowers = Status { lowers_standby_limit: true, ..Status::default() };
     assert_eq!(steps(3, &lowers, |_, _| ()), "m2 m3 m1-in-place m2 m3");
     assert_eq!(steps(3, &Status { regent_outdated: true, ..lowers }, |_, _| ()), "m2 m3 switchover m1 m2-in-place m1 m3");
+}
+
+#[test]
+fn standby_limit_is_lowered_again_after_a_failover() {
+    let lowers = Status { lowers_standby_limit: true, ..Status::default() };
+    assert_eq!(steps_with_failovers(3, &lowers, |_, _| (), 1), "m2 m3 m1-in-place m3 m2-in-place m1 m3");
+    assert!(steps_with_failovers(3, &lowers, |_, _| (), 100).ends_with(" failed"));
+    assert_eq!(steps(3, &lowers, |_, status| status.lowers_standby_limit = true), "m2 m3 m1-in-place m2 m3 failed");
 }
 
 #[test]
