@@ -18,6 +18,7 @@ pub(super) struct BackupSchedule {
     is_running: bool,
     failures: u32,
     retry_at: Timestamp,
+    started_at: Timestamp,
     /// When the last local backup succeeded. The primary's archiver may not know of it yet.
     succeeded_at: Timestamp,
     /// Backups taken since the primary last reported that it needs no base backup.
@@ -34,8 +35,8 @@ pub(super) fn last_taken(bases: &[BaseStatus], now: Timestamp) -> Option<Timesta
 }
 
 impl BackupSchedule {
-    pub(super) fn record_start(&mut self) {
-        self.is_running = true;
+    pub(super) fn record_start(&mut self, now: Timestamp) {
+        (self.is_running, self.started_at) = (true, now);
     }
 
     /// Whether a backup of the current backup history is running. A backup of a history that a restore or fork has replaced does
@@ -53,7 +54,8 @@ impl BackupSchedule {
             return;
         }
         if succeeded {
-            *self = Self { succeeded_at: now, ineffective_backups: self.ineffective_backups + 1, ..Self::default() };
+            (self.failures, self.retry_at, self.succeeded_at) = (0, Timestamp::default(), now);
+            self.ineffective_backups += 1;
         } else {
             self.back_off(self.failures + 1, now);
         }
@@ -80,8 +82,14 @@ impl BackupSchedule {
             self.ineffective_backups = 0;
         }
         // Back off while new backups fail to clear `needs_base`.
-        let delay = self.ineffective_backups.checked_sub(1).map(|repeats| DISCOVERY_DELAY * 2_i32.pow(repeats.min(7)));
-        let last = last_taken(&status.bases, now).unwrap_or_default().max(self.succeeded_at);
+        let listed = last_taken(&status.bases, now).unwrap_or_default();
+        let delay = match self.ineffective_backups {
+            0 => None,
+            // The primary has seen that backup, so the cause is probably a new one, such as a gap or another member's failure.
+            1 if listed >= self.started_at => Some(RETRY_MIN),
+            count => Some(DISCOVERY_DELAY * 2_i32.pow((count - 1).min(7))),
+        };
+        let last = listed.max(self.succeeded_at);
         (status.needs_base && delay.is_none_or(|delay| now.duration_since(self.succeeded_at) > delay))
             || schedule.and_then(|schedule| schedule.next(last)).is_some_and(|next| next <= now)
     }
@@ -100,7 +108,7 @@ mod tests {
     }
 
     fn run(schedule: &mut BackupSchedule, succeeded: bool, at: i64) {
-        schedule.record_start();
+        schedule.record_start(minute(at));
         schedule.record_end(succeeded, minute(at));
     }
 
@@ -115,6 +123,15 @@ mod tests {
         assert_eq!(first_due(&mut schedule, 0), Some(4));
         run(&mut schedule, true, 4);
         assert_eq!(first_due(&mut schedule, 4), Some(11));
+    }
+
+    #[test]
+    fn backup_that_the_primary_has_seen_delays_the_next_by_only_a_minute() {
+        let mut schedule = BackupSchedule::default();
+        run(&mut schedule, true, 0);
+        let base = BaseStatus { at_ms: clock::unix_ms(minute(0)), ..BaseStatus::default() };
+        let status = BackupStatus { bases: vec![base], ..status_needing_backup() };
+        assert_eq!((0..).find(|at| schedule.is_due(&status, None, minute(*at))), Some(2));
     }
 
     #[test]

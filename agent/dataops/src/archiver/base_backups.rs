@@ -192,7 +192,7 @@ impl BaseBackups {
             Ok(child) => {
                 tracing::info!(asked, "Starting a base backup");
                 self.running = Some((child, HeartbeatMonitor::of(heartbeat_file), attempt));
-                self.attempts.record_start();
+                self.attempts.record_start(attempt.started);
                 status.set_activity("taking a base backup");
             }
             Err(error) => {
