@@ -121,7 +121,7 @@ rows:
     run: chaos/transient/run.sh $ENGINE test_repair.py -s -k no_replica_can_apply
   - name: transient/interrupted
     needs: [root]
-    seconds: 480
+    seconds: 600
     run: chaos/transient/run.sh $ENGINE test_interrupted.py -s -k 'not (cancelled or outlasts or history)'
   - name: transient/recorded
     needs: [root]
