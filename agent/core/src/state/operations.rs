@@ -47,6 +47,9 @@ pub struct RollingRestart {
     pub error: Option<String>,
     /// The members that must be ready before each step.
     pub participants: Vec<MemberId>,
+    /// The members that the request has chosen. Empty if an older agent has recorded a step.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub selected: Vec<MemberId>,
     /// The members that still have to restart.
     pub queue: Vec<MemberId>,
     pub current: Option<MemberRestart>,

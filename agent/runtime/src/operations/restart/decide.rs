@@ -180,7 +180,7 @@ pub(super) fn next_step(state: &ClusterState, statuses: &Statuses) -> Decision {
         return Decision::Record(ended(restart, None));
     };
     let is_queued = restart.queue.contains(&primary);
-    let must_lower = status.lowers_standby_limit && may_restart_in_place(state, is_queued);
+    let must_lower = status.lowers_standby_limit && may_restart_in_place(state, primary);
     let has_successor = restart.participants.iter().any(|id| state.is_candidate(*id));
     if must_lower && !(is_queued && status.needs_new_agent() && has_successor) {
         let mut next = begin_member(state, primary, status, true);
@@ -204,11 +204,11 @@ pub(super) fn next_step(state: &ClusterState, statuses: &Statuses) -> Decision {
     }
 }
 
-/// A failover after the restart in place promotes a server that may still have the higher limit, which all must then share again.
-fn may_restart_in_place(state: &ClusterState, is_queued: bool) -> bool {
+/// A failover at any step may promote a server that still has the higher limit, even if it has restarted as a replica.
+fn may_restart_in_place(state: &ClusterState, primary: MemberId) -> bool {
     let restart = &state.operations.restart;
     if !restart.restarted_in_place {
-        return is_queued || restart.switchover.is_some();
+        return restart.queue.contains(&primary) || restart.selected.contains(&primary) || restart.switchover.is_some();
     }
     let has_moved = state.history.back().is_some_and(|entry| entry.former != Some(entry.member));
     has_moved && (restart.completed as usize) < RESTARTS_PER_MEMBER_MAX * restart.participants.len()

@@ -67,6 +67,7 @@ pub(crate) async fn run(shared: &Arc<Shared>, request: RestartRequest, kind: Kin
     check_members(shared, &selected, request.force).await?;
     let mut restart = RollingRestart::default();
     (restart.version, restart.id, restart.running) = (last.version + 1, last.id + 1, !request.dry_run && !queue.is_empty());
+    restart.selected.clone_from(&queue);
     (restart.participants, restart.queue) = (ready(&members).map(|(member, _)| member.id).collect(), queue);
     let skipped = members.iter().filter(|member| !restart.participants.contains(&member.id));
     restart.log = skipped.map(|member| format!("skipping {}, which is not ready", member.name)).collect();

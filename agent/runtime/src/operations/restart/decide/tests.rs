@@ -101,6 +101,18 @@ fn standby_limit_is_lowered_again_after_a_failover() {
 }
 
 #[test]
+fn promoted_replica_restarts_in_place_only_if_it_was_selected() {
+    let mut state = ClusterState::default();
+    promote(&mut state, 2);
+    let statuses = Statuses::from([(MemberId(2), Status { lowers_standby_limit: true, ..Status::default() })]);
+    let in_place = [2, 3].map(|selected| {
+        state.operations.restart.selected = vec![MemberId(selected)];
+        matches!(next_step(&state, &statuses), Decision::Record(next) if next.restarted_in_place)
+    });
+    assert_eq!(in_place, [true, false]);
+}
+
+#[test]
 fn only_a_failure_of_the_first_member_restores_the_previous_values() {
     let pending = Status { rollback: [("parameters.huge_pages".to_owned(), Some("off".to_owned()))].into(), ..Status::default() };
     assert_eq!(steps(3, &pending, |_, status| status.fell_back = true), "m2 rollback failed");
