@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regent_core::operation::{Deadlines, Kind, OperationLog, PROGRESS_TIMEOUT, Status};
+use regent_core::state::Operations;
 use regent_node::clock::wall_ms;
 use tokio::time::Instant;
 
@@ -20,7 +21,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let (mut states, mut repairs, started) = (shared.consensus().state(), shared.operations.repairs.subscribe(), Instant::now());
     let (mut deadlines, mut reclones, mut cancelled_backup) = (Deadlines::default(), Reclones::default(), None);
     loop {
-        let log = record::local(&shared);
+        let (restart_id, log) = (shared.state().operations.restart.id, record::local(&shared));
         for operation in log.running().filter(|operation| operation.member == Some(shared.me)) {
             let progress = match operation.kind {
                 Kind::Reclone => reclones.advance(&shared, operation).await,
@@ -38,8 +39,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
         observe_ca_rotation(&shared).await;
         store_derived(&shared, &mut deadlines, started.elapsed()).await;
         let pause = if log.running().next().is_some() { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        // An older agent's restart has no record, and may be over before the pause is.
+        let is_new = |operations: &Operations| operations.log.version != log.version || operations.restart.id != restart_id;
         tokio::select! {
-            true = async { states.wait_for(|applied| applied.state.operations.log.version != log.version).await.is_ok() } => {}
+            true = async { states.wait_for(|applied| is_new(&applied.state.operations)).await.is_ok() } => {}
             Ok(()) = repairs.changed() => {}
             () = tick::sleep(pause) => {}
         }
