@@ -11,7 +11,7 @@
 //!   Degraded ──► commit members ──► receivers on ──► rule on ──► marker acknowledged, read position ──► commit Sync
 //! ```
 //!
-//! One action runs at a time: the rule never changes while a proposal is pending, and vice versa.
+//! The rule never changes while a proposal is pending, and vice versa.
 
 mod actions;
 mod backlog;
@@ -115,6 +115,8 @@ pub(crate) struct SyncDriver {
     step: Step,
     /// The end of the pause after a failed change. It does not delay the release of waiting commits.
     not_before: Option<Clocks>,
+    /// The end of the pause after a failed confirmation. It does not delay degrading.
+    confirm_not_before: Option<Clocks>,
     release_not_before: Option<Clocks>,
     /// No account is locked or unlocked before this time. Set after a failure, because a backup may block account changes for
     /// hours.
@@ -319,11 +321,19 @@ impl Member {
         if self.sync.polled_at.is_some_and(|at| now.at_least_since(at) > ttl) {
             self.sync.connected_replicas.clear(); // Without a recent poll, no replica counts as attached.
         }
-        let polled = self.sync.polled_at.is_some();
-        let backing_off = self.sync.not_before.is_some_and(|at| now.raw < at.raw);
-        if self.sync.running_op.is_some() || self.sync.proposal.is_some() || !polled {
+        if self.sync.proposal.is_some() || self.sync.polled_at.is_none() {
             return;
         }
+        match self.sync.running_op {
+            None => self.take_sync_step(now, epoch),
+            // The confirmation waits for an acknowledgement, like the clients' commits.
+            Some((_, SyncOp::Confirm)) => _ = self.add_unconfirmed(now, epoch),
+            Some(_) => {}
+        }
+    }
+
+    fn take_sync_step(&mut self, now: Clocks, epoch: Epoch) {
+        let backing_off = self.sync.not_before.is_some_and(|at| now.raw < at.raw);
         self.track_missing_replicas(now);
         match std::mem::take(&mut self.sync.step) {
             Step::Release if self.sync.release_not_before.is_some_and(|at| now.raw < at.raw) => self.sync.step = Step::Release,
@@ -353,11 +363,12 @@ impl Member {
 
     fn decide_sync(&mut self, now: Clocks, epoch: Epoch) {
         let (mode, durability) = (self.state.sync.mode, self.state.settings.durability);
-        if self.sync.needs_barrier_commit {
+        let is_paused = |until: Option<Clocks>| until.is_some_and(|at| now.raw < at.raw);
+        if self.sync.needs_barrier_commit && !is_paused(self.sync.confirm_not_before) {
             self.commit_barrier(now);
             return;
         }
-        if self.sync.accounts_not_before.is_some_and(|at| now.raw < at.raw) {
+        if is_paused(self.sync.confirm_not_before) || is_paused(self.sync.accounts_not_before) {
             self.degrade_if_needed(now);
             return;
         }

@@ -34,5 +34,6 @@ mod stalls;
 mod standby;
 mod startup_waits;
 mod support;
+mod unblocking;
 mod upgrading;
 mod versions;

@@ -182,8 +182,9 @@ fn assert_keeps_sync_set(budget_ms: u64, input: impl Fn(u32) -> Input) {
 
 #[test]
 fn backup_lock_that_blocks_account_changes_does_not_hang_writes() {
-    let mut b = promoted_primary();
-    b.step(Input::State(Arc::new(state())));
+    let (mut b, mut state) = (promoted_primary(), state());
+    set_sync_members(&mut state, &[A, C]);
+    b.step(Input::State(Arc::new(state)));
     assert!(
         (0..20).any(|_| degrades(&mut b, &both_replicas(false), Err("locked"))),
         "the primary stops waiting for dead replicas"

@@ -72,7 +72,7 @@ impl Member {
     /// Handles a failure to set or confirm a higher acknowledgement count. Before it releases waiting client commits, this agent
     /// must commit `Degraded` mode to Raft again.
     pub(super) fn abort_ack_increase(&mut self, now: Clocks) {
-        self.sync.not_before = Some(now.plus(CONFIRM_RETRY));
+        self.sync.confirm_not_before = Some(now.plus(CONFIRM_RETRY));
         if self.state.sync.mode == SyncMode::Degraded && self.state.settings.durability == Durability::Sync {
             let (members, acks) = (self.state.sync.members.clone(), self.state.sync.required_acks);
             self.sync.to_disconnect.clone_from(&members);

@@ -75,8 +75,8 @@ impl Member {
         }
     }
 
-    /// Degrades if too few replicas acknowledge, so that writes do not hang. This is the only change allowed while replication
-    /// accounts cannot be locked or unlocked.
+    /// Degrades if too few replicas acknowledge, so that writes do not hang. This is the only change allowed in the pause
+    /// after a failed confirmation or account change.
     pub(super) fn degrade_if_needed(&mut self, now: Clocks) {
         let (set, required) = (self.state.sync.members.clone(), self.state.sync.required_acks);
         let released = self.sync.server_required_acks == Some(0) || self.state.settings.durability != Durability::Sync;
