@@ -6,12 +6,18 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::Mariadb;
-use super::accounts::{ADMIN, PASSWORD_RESET_DIALECT, auth_clause, hash};
+use super::accounts::{ADMIN, auth_clause, hash};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::session::{Call, Target, literal};
+use crate::mysql_family::session::{Call, Session, SqlError, Target, literal};
 use crate::password_recovery::MEMBER_ACCOUNTS;
 use crate::passwords::{self, Passwords};
+
+const REFUSES_HASHES_SQL: &str = "SELECT @@GLOBAL.strict_password_validation AS refuses FROM information_schema.PLUGINS \
+    WHERE PLUGIN_TYPE = 'PASSWORD VALIDATION' LIMIT 1";
+const VALIDATION_OFF_SQL: &str = "SET GLOBAL strict_password_validation = OFF";
+const VALIDATION_ON_SQL: &str = "SET GLOBAL strict_password_validation = ON";
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[async_trait]
 impl Passwords for Mariadb {
@@ -33,12 +39,7 @@ impl Passwords for Mariadb {
         let accounts = session.rows(&call, &sql).await?;
         let accounts = accounts.iter().map(|row| format!("{}@{}", literal(row.text("name")), literal(row.text("host"))));
         let [agent, member] = new_passwords.map(Secret::new);
-        let [suspend_policy, restore_policy] = PASSWORD_RESET_DIALECT.policy_bypass_sql;
-        let alter = format!("{suspend_policy}; {}; {restore_policy}", alter_sql(accounts, &agent, &member));
-        if let Err(error) = session.run(&call, &alter).await {
-            let _best_effort = session.run(&call, restore_policy).await;
-            return Err(error.into());
-        }
+        self.run_with_hashes(&mut session, &call, &alter_sql(accounts, &agent, &member)).await?;
         Ok(session.run(&call, &update_rest_sql(&agent, &member)).await?)
     }
 
@@ -53,6 +54,23 @@ impl Passwords for Mariadb {
             Err(refused) if refused.error.fault == Fault::Denied => Ok(false),
             Err(failed) => Err(failed.into()),
         }
+    }
+}
+
+impl Mariadb {
+    /// Runs `sql`, which sets password hashes. A password validation plugin refuses those while strict validation is on.
+    async fn run_with_hashes(&self, session: &mut Session, call: &Call, sql: &str) -> Result<(), SqlError> {
+        if !session.row(call, REFUSES_HASHES_SQL).await?.is_some_and(|row| row.flag("refuses")) {
+            return session.run(call, sql).await;
+        }
+        // The server runs a batch to its end even if the agent dies.
+        let result = session.run(call, &format!("{VALIDATION_OFF_SQL}; {sql}; {VALIDATION_ON_SQL}")).await;
+        if result.is_err() {
+            // The session may have been killed, or may still wait for a replica.
+            let call = Call::new("turn strict_password_validation on again", RESTORE_TIMEOUT);
+            self.binlog_target.connect(&call).await?.run(&call, VALIDATION_ON_SQL).await?;
+        }
+        result
     }
 }
 

@@ -513,3 +513,20 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 async fn deprecated_partial_restore_api_still_copies_a_table() {
     support::released::check_mysql_family(&MARIADB, Mariadb::new, "mariadb-released").await;
 }
+#[tokio::test]
+async fn interrupted_rotation_leaves_strict_password_validation_on() {
+    let cluster = Cluster::serving(&WITH_PASSWORD_POLICY, "mariadb-interrupted-rotation", 2).await;
+    let mut admin = cluster.admin(0).await;
+    run(&mut admin, "LOCK TABLES mysql.global_priv READ").await.expect("block ALTER USER");
+    let passwords = [MARIADB.admin_password, MARIADB.replication_password];
+    let rotation = cluster.engine(0).password_rotation().change_passwords(passwords, TIMEOUT);
+    let kill = async {
+        let (mut killer, waiting) = (cluster.admin(0).await, "FROM information_schema.PROCESSLIST WHERE INFO LIKE 'ALTER USER%'");
+        wait_for(&mut killer, &format!("SELECT COUNT(*) {waiting}"), 1).await;
+        let id = query_int(&mut killer, &format!("SELECT ID {waiting}")).await;
+        run(&mut killer, &format!("KILL {id}")).await.expect("kill the rotation");
+    };
+    let (result, ()) = tokio::join!(rotation, kill);
+    assert!(result.is_err());
+    assert_eq!(query_int(&mut admin, "SELECT @@strict_password_validation").await, 1);
+}
