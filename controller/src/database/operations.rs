@@ -60,12 +60,12 @@ impl Operations<'_> {
 
     /// Begins, advances or ends the rollout's record as `plan` requires, and updates `shown`.
     async fn record_rollout(&self, pod: &str, plan: &Plan, shown: &mut Vec<RunningOperation>) -> Result<(), AgentError> {
-        let mut running = running_in(&self.agents.get(pod, PATH).await?);
+        let mut running = running_in(pod, &self.agents.get(pod, PATH).await?)?;
         let is_recorded = running.iter().any(|operation| operation.kind == OperationKind::Rollout);
         let (step, mut result) = (self.rollout_step(plan, is_recorded), Ok(()));
         if is_recorded || step.is_some() {
             let reply = self.agents.post(pod, ROLLOUT_PATH, &json!({ "rollout": step })).await;
-            result = reply.map(|reply| running = running_in(&reply));
+            result = reply.and_then(|reply| running_in(pod, &reply)).map(|recorded| running = recorded);
         }
         *shown = running.into_iter().map(RunningOperation::from).collect();
         result
@@ -93,9 +93,10 @@ fn rollout_obstacle(error: AgentError) -> Option<String> {
     }
 }
 
-fn running_in(reply: &Value) -> Vec<OperationView> {
-    let all = Vec::<OperationView>::deserialize(&reply["operations"]).unwrap_or_default();
-    all.into_iter().filter(|operation| operation.status == Status::Running).collect()
+fn running_in(pod: &str, reply: &Value) -> Result<Vec<OperationView>, AgentError> {
+    let all = Vec::<OperationView>::deserialize(&reply["operations"])
+        .map_err(|error| AgentError::Broken { address: pod.to_owned(), why: error.to_string() })?;
+    Ok(all.into_iter().filter(|operation| operation.status == Status::Running).collect())
 }
 
 impl From<OperationView> for RunningOperation {
@@ -115,5 +116,6 @@ mod tests {
         let errors = [StatusCode::CONFLICT, StatusCode::SERVICE_UNAVAILABLE, StatusCode::NOT_FOUND].map(answered);
         assert_eq!(errors.map(|error| rollout_obstacle(error).is_some()), [true, true, false]);
         assert!(rollout_obstacle(AgentError::Timeout(String::new())).is_some());
+        assert!(running_in("db-0", &Value::Null).is_err_and(|error| rollout_obstacle(error).is_some()));
     }
 }
