@@ -1,6 +1,6 @@
-//! Brings the archive up to a new clone.
+//! Brings the archive up to a replica that was just cloned, or has reset its binlog.
 //!
-//! A new primary archives from its own WAL or binlog, which begins at its last clone. If the archive ended before that point, the
+//! A new primary archives from its own WAL or binlog, which begins at that point. If the archive ended before it, the
 //! loss of the old primary would leave a gap.
 
 use std::time::Duration;
@@ -22,10 +22,10 @@ use crate::shared::Shared;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Call it after the copy has ended, and before the clone can be promoted.
-pub(crate) async fn after_clone(shared: &Shared, primary: MemberId) {
+/// Has `primary` upload its log. A clone calls it after the copy has ended, and before it can be promoted.
+pub(crate) async fn request(shared: &Shared, primary: MemberId) {
     if let Err(error) = peer::call_other::<()>(shared, primary, Request::ArchiveNow, TIMEOUT).await {
-        tracing::info!(error, "The archive may not have reached this clone yet");
+        tracing::info!(error, "The archive may not have reached this replica yet");
     }
 }
 

@@ -81,6 +81,10 @@ pub(crate) async fn watch(shared: Arc<Shared>, engine: Arc<dyn DatabaseEngine>) 
         let pause = ERRANT_REPAIR.pause(attempts).filter(|_| !is_settled);
         if timeout(pause.unwrap_or(Duration::MAX), suspects.changed()).await.is_ok() {
             attempts = 0;
+            let was_reset = has_suspects && suspects.borrow().is_none() && engine.kind() == EngineKind::Mariadb;
+            if was_reset && let Some(primary) = remote_primary(&shared) {
+                crate::data::archive_flush::request(&shared, primary.member).await;
+            }
         }
     }
 }

@@ -104,7 +104,7 @@ impl Executor {
         }
         tracing::info!("Replaced the data directory with the clone");
         if !primary.is_source() {
-            crate::data::archive_flush::after_clone(&self.shared, primary).await;
+            crate::data::archive_flush::request(&self.shared, primary).await;
         }
         Ok(())
     }
