@@ -85,6 +85,8 @@ pub(crate) async fn start(
     if is_local {
         return Ok(json!({ "message": output }));
     }
+    // Planning takes a while, and the settings may have changed.
+    validate(shared, cluster, target).await?;
     let (id, operation) = (job.id.to_string(), begin(preflight, job, actor).await?);
     let message = format!("it has started: `regentctl operations follow {operation}` waits for it");
     Ok(json!({ "message": message, "result": STARTED_MESSAGE, "id": id, "operation": operation }))

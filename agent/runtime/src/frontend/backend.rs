@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use regent_api::{ActError, Action, Api, ApiOptions, Backend, Diagnostics, MemberServices, Metrics, ProxyBackend, ServerFacts};
 use regent_consensus::ProposeError;
 use regent_core::backup::{BackupStatus, RestoreStatus};
-use regent_core::settings::Acknowledge;
+use regent_core::settings::{Acknowledge, Durability};
 use regent_core::state::{Applied, Command};
 use regent_core::switchover::Options;
 use regent_core::view::{ClusterView, MemberView, SiteView};
@@ -198,6 +198,9 @@ impl Backend for AgentBackend {
         let enables_memory = settings.acknowledge == Acknowledge::Memory && self.settings().acknowledge != Acknowledge::Memory;
         if enables_memory {
             self.check_memory_ack().await?;
+        }
+        if settings.durability == Durability::Strict && self.settings().durability != Durability::Strict {
+            self.check_strict()?;
         }
         if settings.max_backlog_ms > 0 && self.settings().max_backlog_ms == 0 {
             self.check_throttle().await?;

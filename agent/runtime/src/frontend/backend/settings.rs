@@ -4,10 +4,12 @@ use regent_api::{ActError, Backend as _};
 use regent_core::EngineKind;
 use regent_core::capture::{ServerCdc, disable_refusal_reason};
 use regent_core::message::AckedWrites;
+use regent_core::operation::{Kind, Refusal};
 use regent_core::settings::THROTTLE_UNSUPPORTED;
 use regent_core::view::MemberView;
 
 use super::AgentBackend;
+use crate::operations::record::{self, RecordError};
 
 impl AgentBackend {
     /// Checks that `acknowledge` can be set to `memory`. An agent that does not support it could no longer read the Raft log.
@@ -17,6 +19,13 @@ impl AgentBackend {
             return Err(ActError::Conflict(reason.to_owned()));
         }
         self.check_supported(|view| view.memory == AckedWrites::Untold).await
+    }
+
+    /// Checks that `durability` can be set to `strict`. It could not hold after a data swap, and would block that swap's undo.
+    pub(super) fn check_strict(&self) -> Result<(), ActError> {
+        let log = record::local(&self.shared);
+        let swap = log.running().find(|operation| operation.kind.is_restore() && operation.kind != Kind::Rehearsal);
+        swap.map_or(Ok(()), |swap| Err(RecordError::from(Refusal::Blocked { id: swap.id, kind: swap.kind }).into()))
     }
 
     /// Checks that `change_data_capture` can be enabled.
