@@ -86,10 +86,18 @@ async fn fetch_status(client: &Client, view: &ClusterView) -> Result<BackupStatu
         let status = ask_primary(client, view).await?;
         let is_final = status.archives || find_problem(&status, Timestamp::now()).is_some();
         if is_final || !Serving::of(view).ok || Instant::now() > deadline {
-            return Ok(status);
+            return Ok(BackupStatus { kept: status.kept || is_kept_on_replica(client, view).await, ..status });
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
+}
+
+/// The data that a restore replaced stay where they are when the primary changes.
+async fn is_kept_on_replica(client: &Client, view: &ClusterView) -> bool {
+    let holder = view.kept_by.filter(|holder| Some(*holder) != view.primary);
+    let Some(holder) = view.members.iter().find(|member| Some(member.id) == holder) else { return false };
+    let agent = client.for_members(&[&holder.api_address]);
+    matches!(tokio::time::timeout(SUMMARY_TIMEOUT, agent.get::<BackupStatus>("/backups")).await, Ok(Ok(status)) if status.kept)
 }
 
 /// An archiver that has not read the repository reports no backups, which must not pass for an empty repository.
