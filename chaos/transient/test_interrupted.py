@@ -76,6 +76,7 @@ def test_restore_that_is_cancelled_while_its_member_is_away_never_swaps(cluster)
     with replica.pause():
         assert "operation" in wait_for("the list", lambda: cluster.ctl("list", hosts=others))
         assert "[OperationRunning]" in error_of(lambda: cluster.ctl("restart", "--force", "--yes", hosts=others))
+        assert "[OperationRunning]" in error_of(lambda: cluster.ctl("config", "set", "durability=strict", hosts=others))
         assert "is cancelled" in cluster.ctl("restore", "--undo", "--yes", hosts=others)
         assert json.loads(cluster.ctl("restore", "--status", "-o", "json", hosts=others))["finished"]
     job = replica.agent_directory / "restore-step.json"
@@ -201,6 +202,22 @@ def test_restores_are_no_incidents_of_the_replicas(cluster):
         cluster.ctl("restore", "--done", "--yes")
         assert "deleted already" in wait_for("the repetition", lambda: cluster.ctl("restore", "--done", "--yes"))
     assert "the data were recloned" not in cluster.ctl("list") + cluster.ctl("audit")
+
+
+def test_undo_finds_a_restore_that_the_first_address_has_missed(cluster):
+    primary, replica, target = cluster.wait_healthy(), replica_of(cluster), now()
+    others = [host for host in cluster.hosts if host != replica]
+    cluster.client(primary).sql("INSERT INTO written VALUES (1)")
+    with replica.net():
+        wait_for("the restore", lambda: cluster.ctl("restore", "--at", target, "--member", primary.name, "--yes", hosts=others))
+        cluster.ctl("restore", "--undo", "--yes", hosts=[replica, *others])
+    assert cluster.client(cluster.wait_healthy()).lines(ROWS) == ["1"]
+
+
+def test_replaced_data_are_still_reported_after_a_switchover(cluster):
+    wait_for("the restore", lambda: cluster.ctl("restore", "--latest", "--yes"))
+    cluster.switch_over(replica_of(cluster))
+    assert "replaced data are kept" in wait_for("the status", lambda: cluster.ctl("backup", "status"), 120)
 
 
 @pytest.mark.engines("postgres")

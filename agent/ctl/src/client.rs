@@ -197,9 +197,17 @@ impl Client {
         })
     }
 
-    /// `GET /cluster`.
+    /// `GET /cluster`. It prefers a view with a Raft leader, because the first member to answer may be the only partitioned one.
     pub(crate) async fn cluster(&self) -> Result<ClusterView, Failure> {
-        self.get("/cluster").await
+        let view: ClusterView = self.get("/cluster").await?;
+        if view.leader.is_some() || self.connection.addresses.len() == 1 {
+            return Ok(view);
+        }
+        let ask = async |member: Self| member.get::<ClusterView>("/cluster").await.ok();
+        let views: FuturesUnordered<_> = self.each_member().map(ask).collect();
+        let is_current = |other: &ClusterView| other.leader.is_some() && other.cluster_id == view.cluster_id;
+        let current = views.filter_map(|other| std::future::ready(other.filter(is_current))).next().await;
+        Ok(current.unwrap_or(view))
     }
 
     /// Like [`Self::cluster`], but waits up to [`ELECTION_TIMEOUT`] until every member has a status. During a Raft election, even

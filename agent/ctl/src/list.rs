@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use regent_core::health::json_with_health;
 use regent_core::operation::OperationView;
 use regent_core::serving::Serving;
@@ -17,10 +17,7 @@ use crate::{backup, operations, tables};
 const OPERATIONS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(client: &Client, must_serve: bool, output: Output) -> Result<(), Failure> {
-    let mut view = client.cluster().await?;
-    if view.leader.is_none() && client.addresses().len() > 1 {
-        view = view_with_leader(client, &view.cluster_id).await.unwrap_or(view);
-    }
+    let view = client.cluster().await?;
     let serving = Serving::of(&view);
     let backups = async { if output == Output::Table { backup::summary_line(client).await } else { None } };
     let (backups, running) = join(backups, running_operations(client, &view)).await;
@@ -45,12 +42,4 @@ async fn running_operations(client: &Client, view: &ClusterView) -> Result<Vec<O
     view.leader.ok_or_else(unknown)?;
     let (_, listing) = timeout(OPERATIONS_TIMEOUT, operations::fetch(client)).await.map_err(|_| unknown())??;
     Ok(listing.running().cloned().collect())
-}
-
-/// Asks all agents for a view with a Raft leader, because the first to answer may be the only partitioned one.
-async fn view_with_leader(client: &Client, cluster_id: &str) -> Option<ClusterView> {
-    let addresses = client.addresses();
-    let replies = join_all(addresses.iter().map(|address| client.get_raw(address, "/cluster"))).await;
-    let mut views = replies.into_iter().filter_map(|reply| reply.ok()?.json::<ClusterView>().ok());
-    views.find(|view| view.leader.is_some() && view.cluster_id == cluster_id)
 }

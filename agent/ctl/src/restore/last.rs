@@ -2,7 +2,7 @@
 
 use regent_client::StatusCode;
 use regent_core::MemberId;
-use regent_core::backup::RestoreStatus;
+use regent_core::backup::{RestoreStatus, UpgradeStep};
 use regent_core::view::{ClusterView, MemberView};
 
 use crate::client::Client;
@@ -47,10 +47,14 @@ impl<'v> LastRestores<'v> {
         }
         // The cluster still names the holder after `--done`.
         let still_holds = |id: MemberId| self.statuses.iter().any(|(member, status)| member.id == id && status.kept);
-        if !holder.is_some_and(|holder| still_holds(holder.id)) {
-            self.require_all_answers()?;
+        if holder.is_some_and(|holder| still_holds(holder.id)) {
+            return Ok(holder);
         }
-        Ok(holder)
+        self.require_all_answers()?;
+        // A partitioned member may have named `holder`, without knowing of the last swap.
+        let has_swapped = |status: &RestoreStatus| status.error.is_empty() && status.upgrade != Some(UpgradeStep::Rehearse);
+        let last = self.statuses.iter().filter(|(_, status)| has_swapped(status)).max_by_key(|(_, status)| status.ended_ms);
+        Ok(last.filter(|(_, status)| status.kept).map(|(member, _)| *member).or(holder))
     }
 
     pub(super) fn require_all_answers(&self) -> Result<(), Failure> {
@@ -90,6 +94,13 @@ mod tests {
         last.statuses.push((db3, RestoreStatus::default()));
         assert_eq!(name(last.newest()), Ok(Some("db3")));
         assert_eq!(name(last.to_undo(Some(db1))), Ok(Some("db3")));
+    }
+
+    #[test]
+    fn undo_finds_a_restore_that_the_view_has_missed() {
+        let [db1, db2, _] = &members();
+        let last = LastRestores { statuses: vec![(db1, ended(10, false)), (db2, ended(20, true))], silent: Vec::new() };
+        assert_eq!([None, Some(db1)].map(|holder| name(last.to_undo(holder))), [Ok(Some("db2")); 2]);
     }
 
     #[test]

@@ -66,9 +66,8 @@ pub(crate) async fn start(
     {
         return undo_running(shared, running, actor).await;
     }
-    if *target == RestoreAction::Undo && restore::is_undone(&shared.state()) {
-        let message = "the last restore is undone already: `regentctl restore --done` deletes its data";
-        return Err(ActError::Conflict(Reason::NoRollbackData.tag(message)));
+    if *target == RestoreAction::Undo {
+        check_undo(shared)?;
     }
     let job = new_job(shared, target, &request);
     // Like a rehearsal, a plan and `--done` leave the servers alone.
@@ -90,6 +89,21 @@ pub(crate) async fn start(
     let (id, operation) = (job.id.to_string(), begin(preflight, job, actor).await?);
     let message = format!("it has started: `regentctl operations follow {operation}` waits for it");
     Ok(json!({ "message": message, "result": STARTED_MESSAGE, "id": id, "operation": operation }))
+}
+
+/// Replicas keep their replaced data too, but only the member that ran the restore had every write.
+fn check_undo(shared: &Shared) -> Result<(), ActError> {
+    let state = shared.state();
+    let message = match state.before {
+        _ if restore::is_undone(&state) => {
+            Reason::NoRollbackData.tag("the last restore is undone already: `regentctl restore --done` deletes its data")
+        }
+        Some(before) if before.member != shared.me => {
+            Reason::WrongMember.tag(format!("{} ran the last restore, and only that member can undo it", before.member))
+        }
+        _ => return Ok(()),
+    };
+    Err(ActError::Conflict(message))
 }
 
 fn check_options(shared: &Shared, request: &RestoreRequest, dry_run: bool) -> Result<(), ActError> {
