@@ -75,8 +75,8 @@ def test_restore_that_is_cancelled_while_its_member_is_away_never_swaps(cluster)
     wait_for("the request", lambda: cluster.ctl("restore", "--at", target, "--member", replica.name, "--yes", "--no-wait"))
     with replica.pause():
         assert "operation" in wait_for("the list", lambda: cluster.ctl("list", hosts=others))
-        assert "[OperationRunning]" in error_of(lambda: cluster.ctl("restart", "--force", "--yes", hosts=others))
-        assert "[OperationRunning]" in error_of(lambda: cluster.ctl("config", "set", "durability=strict", hosts=others))
+        for command in ("restart --force --yes", "config set durability=strict", "restore --done --yes"):
+            assert "[OperationRunning]" in error_of(lambda command=command: cluster.ctl(*command.split(), hosts=others))
         assert "is cancelled" in cluster.ctl("restore", "--undo", "--yes", hosts=others)
         assert json.loads(cluster.ctl("restore", "--status", "-o", "json", hosts=others))["finished"]
     job = replica.agent_directory / "restore-step.json"

@@ -171,6 +171,7 @@ async fn delete_rollback_data(client: &Client, view: &ClusterView, args: &Restor
     let RollbackData { holders, unreachable } = RollbackData::find(client, view).await;
     let reachable = report_unreachable(view, &unreachable);
     let Some(first) = holders.first() else {
+        recorded::require_none_running(client).await?;
         reachable?;
         // The cluster still names the member that kept them, so this command is a repetition.
         view.kept_by.ok_or_else(|| no_rollback_data_error("there are no pre-restore data"))?;

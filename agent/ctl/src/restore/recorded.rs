@@ -1,7 +1,8 @@
 //! Answers `restore --status` and `restore --undo` from the cluster's record, which needs no reply from the restoring member.
 
+use regent_core::Reason;
 use regent_core::backup::RestoreStatus;
-use regent_core::operation::{Kind, OperationView, Status};
+use regent_core::operation::{Kind, OperationView, Refusal, Status};
 use serde_json::json;
 
 use super::{format_status, message_of};
@@ -28,6 +29,13 @@ pub(super) async fn handle(client: &Client, args: &Restore, output: Output) -> R
     let what = if newest.kind == Kind::Upgrade { "the upgrade" } else { "the running restore" };
     let reply = json!({ "message": format!("{what} is cancelled: the cluster's data are unchanged"), "id": newest.key, "operation": newest.id });
     crate::print(output, &reply, || message_of(&reply)).map(|()| true)
+}
+
+/// For `--done`, which finds no replaced data before the swap.
+pub(super) async fn require_none_running(client: &Client) -> Result<(), Failure> {
+    let Ok((_, listing)) = operations::fetch(client).await else { return Ok(()) };
+    let Some(running) = listing.running().find(|operation| operation.kind.is_restore()) else { return Ok(()) };
+    Err(Failure::Refused(Reason::OperationRunning.tag(Refusal::Blocked { id: running.id, kind: running.kind }.to_string())))
 }
 
 async fn print_if_silent(client: &Client, operation: &OperationView, output: Output) -> Result<bool, Failure> {
