@@ -1,4 +1,4 @@
-"""The login that works before an in-place restore works after it."""
+"""After a restore, the current logins work, and those that differ are named."""
 
 import re
 
@@ -16,12 +16,45 @@ def log_in(cluster, user, password):
     return run(*command, stdin="SELECT count(*) FROM app_orders;", quiet=True).strip()
 
 
+def create_user(name, password):
+    return f"CREATE USER {name} {'PASSWORD' if POSTGRES else 'IDENTIFIED BY'} '{password}';"
+
+
+def test_restored_cluster_has_the_configured_passwords_whatever_the_archive_changed():
+    with Cluster() as source, Cluster(backups=False) as new:
+        start_with_one_backup(source)
+        Client(source.install, source.first.ports["read_write"], "app").sql("CREATE TABLE app_orders (id int PRIMARY KEY)")
+        source.db.sql(create_user("app", "revoked-since").replace("CREATE", "ALTER"))
+        write(source)
+        wait_archived(source)
+        new.restore_from(source, "--latest")
+        assert log_in(new.start(), "app", PASSWORD) == "0"
+        assert error_of(lambda: log_in(new, "app", "revoked-since"))
+
+
+def test_restore_names_the_hand_made_accounts_that_it_changes():
+    with Cluster() as cluster:
+        start_with_one_backup(cluster)
+        cluster.db.sql("".join(create_user(name, "first") for name in ("dropped", "leaked", "same")))
+        target = cluster.db.now()
+        cluster.db.sql(
+            "DROP USER dropped;" + create_user("leaked", "second").replace("CREATE", "ALTER") + create_user("later", "x")
+        )
+        write(cluster)
+        wait_archived(cluster)
+        assert re.findall("Note: account (.*)", cluster.ctl("restore", f"--at={target}", "--yes")) == [
+            "'dropped' was dropped or renamed after the recovery target, and is back",
+            "'later' was created after the recovery target, and is gone",
+            "'leaked' has its earlier password or lock state again",
+        ]
+
+
 @pytest.mark.parametrize("target", ["before the change", "after the change"])
 def test_rotated_password_survives_an_in_place_restore(target):
     with Cluster() as cluster:
         start_with_one_backup(cluster)
         Client(cluster.install, cluster.first.ports["read_write"], "app").sql("CREATE TABLE app_orders (id int PRIMARY KEY)")
-        times, file = {"before the change": cluster.db.now()}, cluster.home / "new-password"
+        times, file = ({"before the change": cluster.db.now()}, cluster.home / "new-password")
         user = re.search(r"Log in as (\w+)", cluster.ctl("passwords", "change", "app", "--file", str(file), "--yes"))[1]
         times["after the change"], password = cluster.db.now(), file.read_text().strip()
         write(cluster)

@@ -5,6 +5,7 @@
 
 mod catalog;
 mod names;
+mod restored;
 mod users;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 pub(crate) use catalog::{Catalog, Grants, Record, STATEMENT_TIMEOUT};
 use regent_core::declared::{Database, Declaration, Outcome, Outcomes, Removal};
+pub use restored::AccountList;
 use tokio::time::Instant;
 
 use crate::traits::DatabaseEngine;

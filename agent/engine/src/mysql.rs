@@ -511,6 +511,10 @@ impl Import for Mysql {
 }
 
 impl Accounts for Mysql {
+    fn restored_data_start(&self, generated: &Secret) -> PasswordReset {
+        accounts::RESTORE_DIALECT.password_reset(&self.config, generated, self.start_request())
+    }
+
     fn password_reset_start(&self, generated: &Secret) -> PasswordReset {
         accounts::PASSWORD_RESET_DIALECT.password_reset(&self.config, generated, self.start_request())
     }

@@ -10,6 +10,7 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::config::{Application, Config, ExtraAccount, Secret};
+use crate::declared::AccountList;
 use crate::error::{EngineError, Fault};
 
 /// The operation named in error messages.
@@ -55,7 +56,7 @@ pub trait UserAccounts: Send + Sync {
         Ok(None)
     }
 
-    /// Reads the hashes and expiry times of an account's current and old password.
+    /// Reads the hashes and expiry times of an account's current and old password, and whether it is locked.
     async fn export_passwords(&self, _account: &str, _deadline: Duration) -> Result<StoredPasswords, EngineError> {
         Err(EngineError::unsupported("read an account's passwords"))
     }
@@ -64,6 +65,16 @@ pub trait UserAccounts: Send + Sync {
     /// effect at the next start.
     async fn import_passwords(&self, _passwords: &StoredPasswords, _deadline: Duration) -> Result<(), EngineError> {
         Err(EngineError::unsupported("set an account's passwords"))
+    }
+
+    /// Reads all accounts, for a comparison with those of another server.
+    async fn list_accounts(&self, _deadline: Duration) -> Result<AccountList, EngineError> {
+        Err(EngineError::unsupported("list the accounts"))
+    }
+
+    /// On a temporary server: makes an account refuse all logins from the next start on.
+    async fn lock_restored_account(&self, _account: &str, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::unsupported("lock an account"))
     }
 }
 

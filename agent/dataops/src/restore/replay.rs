@@ -34,6 +34,9 @@ const DURABLE_ARGS: [&str; 2] = ["--sync-binlog=1", "--innodb-flush-log-at-trx-c
 /// [`OnInterrupt::Restart`], where only the final state matters.
 const UNORDERED_COMMITS: &str = "--replica-preserve-commit-order=OFF";
 
+/// A password that no user account is configured with, so that only Regent's own accounts are reset.
+const NO_ACCOUNT: &str = "\0";
+
 /// What happens after an interrupted replay.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnInterrupt {
@@ -50,7 +53,9 @@ pub(super) struct Replay<'a> {
     pub(super) on_interrupt: OnInterrupt,
     /// The password that the application's account gets.
     pub(super) password: &'a Secret,
-    /// The running member from which the application's accounts then take their current passwords.
+    /// `false` for a copy that is only read.
+    pub(super) will_serve: bool,
+    /// The running member from which the accounts then take their current passwords.
     pub(super) live_member: Option<(&'a Config, MemberId)>,
     /// PostgreSQL continues on a timeline above this one.
     pub(super) above_timeline: u32,
@@ -95,7 +100,7 @@ impl Replay<'_> {
         }
         let position = if self.log.files.is_empty() && !matches!(target, Position::Postgres(_)) {
             // Nothing to replay: the server starts only to set the passwords.
-            self.start_server(server, server.engine().password_reset_start(self.password)).await?.position
+            self.start_server(server, server.engine().restored_data_start(self.password)).await?.position
         } else {
             self.replay_with_skips(server, ops, &mut skipped).await?
         };
@@ -105,13 +110,40 @@ impl Replay<'_> {
             wal.timeline = wal.timeline.max(self.above_timeline);
         }
         ops.finish_replay(server.host(), &end, FINISH_TIMEOUT).await?;
-        let mut notes = Vec::new();
+        let notes = self.hand_over(server, ops).await?;
+        Ok(Restored { position, skipped, notes, download: Duration::ZERO })
+    }
+
+    /// Brings the accounts up to date, and stops the server. Returns the notes for the operator.
+    async fn hand_over(&self, server: &TemporaryServer, ops: &dyn TemporaryOps) -> anyhow::Result<Vec<String>> {
+        let (mut notes, mut password) = (Vec::new(), self.password.clone());
         if let Some(member) = self.live_member {
-            notes.extend(logins::carry_over(member, server).await);
+            let carried = logins::carry_over(member, server).await?;
+            notes = carried.notes;
+            if carried.is_complete {
+                password = Secret::new(NO_ACCOUNT);
+            }
         }
         notes.extend(ops.hand_over(self.handover, FINISH_TIMEOUT).await?);
+        let must_reset = self.may_have_replaced_passwords(server).await;
         server.stop().await?;
-        Ok(Restored { position, skipped, notes, download: Duration::ZERO })
+        if must_reset {
+            server.engine().prepare_start(server.host()).await?;
+            let status = server.start_with_password_reset(server.engine().restored_data_start(&password)).await?;
+            check_position(&self.log.reaches, &status.position).map_err(|missing| anyhow!("the restore failed: {missing}"))?;
+            server.stop().await?;
+        }
+        Ok(notes)
+    }
+
+    /// MySQL and MariaDB reset the passwords when they start, so a change in the replayed binlog overrides that.
+    async fn may_have_replaced_passwords(&self, server: &TemporaryServer) -> bool {
+        if server.engine().kind() == EngineKind::Postgres || self.log.files.is_empty() {
+            return false;
+        }
+        let passwords = server.engine().password_rotation();
+        let [admin, _] = passwords.current_passwords();
+        self.will_serve || passwords.accepts_admin_password(admin.reveal(), REQUEST_TIMEOUT).await != Ok(true)
     }
 
     async fn replay_with_skips(
@@ -141,7 +173,7 @@ impl Replay<'_> {
             attempt += 1;
             engine.prepare_start(server.host()).await?;
             let previous = engine.start_request();
-            let PasswordReset { start, after } = engine.password_reset_start(self.password);
+            let PasswordReset { start, after } = engine.restored_data_start(self.password);
             let mut start = ops.configure_replay(start, &self.log.reaches);
             match (self.on_interrupt, engine.kind()) {
                 (OnInterrupt::Resume, EngineKind::Mysql | EngineKind::Mariadb) => {

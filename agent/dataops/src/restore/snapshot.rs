@@ -224,6 +224,7 @@ async fn recover(
         log: &log,
         on_interrupt: OnInterrupt::Resume,
         password,
+        will_serve: true,
         live_member: None,
         above_timeline: 0,
         skippable: &[],
@@ -250,13 +251,13 @@ impl<'s> SnapshotServer<'s> {
         let position = loop {
             attempt += 1;
             engine.prepare_start(server.host()).await?;
-            let reset = engine.password_reset_start(password);
+            let reset = engine.restored_data_start(password);
             let previous = reset.start.clone();
             match start_and_recover(server, ops, reset).await {
                 Ok(position) => break position,
                 // Retry if the server exited or paused because a parameter is too low for recovery. The engine then raises that
                 // parameter, which shows as a changed start request.
-                Err(error) if attempt < MAX_STARTS && engine.password_reset_start(password).start != previous => {
+                Err(error) if attempt < MAX_STARTS && engine.restored_data_start(password).start != previous => {
                     tracing::info!(%error, "Restarting the server with the parameters it needs");
                     server.stop().await?;
                 }

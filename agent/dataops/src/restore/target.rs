@@ -195,6 +195,7 @@ impl TargetDir {
             log: &log,
             on_interrupt: OnInterrupt::Restart,
             password,
+            will_serve: self.budget.is_none() || self.replaces.is_some(),
             live_member: self.replaces.map(|me| (config, me)),
             above_timeline: plan.max_reserved_timeline,
             skippable: &plan.skippable,

@@ -18,7 +18,7 @@ pub(super) const CREATE_TABLES: &str = "CREATE DATABASE IF NOT EXISTS regent;\n\
 /// The SQL that resets lost passwords.
 pub(super) const PASSWORD_RESET_DIALECT: Dialect = Dialect {
     auth_clause,
-    user_auth_clause: auth_clause,
+    user_auth_clauses: |password| vec![auth_clause(password)],
     read_only_variable: "read_only",
     // Turn strict validation off during the reset, so that password validation plugins accept a hash.
     policy_bypass_sql: [

@@ -7,7 +7,9 @@ use async_trait::async_trait;
 use tokio::sync::MutexGuard;
 
 use super::Mariadb;
+use crate::declared::AccountList;
 use crate::error::{EngineError, Fault};
+use crate::mysql_family::declared;
 use crate::mysql_family::session::{Call, Row, Session, literal};
 use crate::user_accounts;
 use crate::user_accounts::{
@@ -38,7 +40,7 @@ impl UserAccounts for Mariadb {
     async fn export_passwords(&self, account: &str, deadline: Duration) -> Result<StoredPasswords, EngineError> {
         let call = Call::new(COPY_ACTION, deadline);
         // As a merge patch, a missing key removes that of the restored account.
-        let keys = ["plugin", "authentication_string", "auth_or", "password_last_changed", OLD_PASSWORD_KEY];
+        let keys = ["plugin", "authentication_string", "auth_or", "password_last_changed", "account_locked", OLD_PASSWORD_KEY];
         let patch = keys.map(|key| format!("'{key}', JSON_EXTRACT(Priv, '$.{key}')")).join(", ");
         let sql = format!(
             "SELECT User AS name, Host AS host, JSON_OBJECT({patch}) AS patch FROM mysql.global_priv WHERE User = {}",
@@ -52,6 +54,22 @@ impl UserAccounts for Mariadb {
     async fn import_passwords(&self, passwords: &StoredPasswords, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new(COPY_ACTION, deadline);
         Ok(self.control(&call).await?.run(&call, &format!("{}DO 0", passwords.sql)).await?)
+    }
+
+    async fn list_accounts(&self, deadline: Duration) -> Result<AccountList, EngineError> {
+        let call = Call::new(COPY_ACTION, deadline);
+        let logins = "SELECT User AS name, Host AS host, CONCAT_WS(' ', JSON_EXTRACT(Priv, '$.plugin', '$.authentication_string', \
+            '$.auth_or'), JSON_CONTAINS(Priv, '{\"account_locked\": true}')) AS login FROM mysql.global_priv \
+            WHERE JSON_VALUE(Priv, '$.is_role') IS NULL";
+        Ok(declared::list_accounts(&mut *self.monitor.lock(&call).await?, &call, logins).await?)
+    }
+
+    async fn lock_restored_account(&self, account: &str, deadline: Duration) -> Result<(), EngineError> {
+        let lock = format!(
+            "UPDATE mysql.global_priv SET Priv = JSON_SET(Priv, '$.account_locked', true) WHERE User = {}",
+            literal(account)
+        );
+        self.import_passwords(&StoredPasswords::new(account, [lock].into_iter()), deadline).await
     }
 
     async fn renew_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {

@@ -25,10 +25,18 @@ pub(super) const CLONE_ACCOUNT: &str = "regent_clone";
 /// The SQL that resets lost passwords. A user account also keeps its old password.
 pub(super) const PASSWORD_RESET_DIALECT: Dialect = Dialect {
     auth_clause,
-    user_auth_clause: |password| format!("IDENTIFIED BY {} RETAIN CURRENT PASSWORD", literal(password.reveal())),
+    user_auth_clauses: |password| vec![format!("IDENTIFIED BY {} RETAIN CURRENT PASSWORD", literal(password.reveal()))],
     read_only_variable: "super_read_only",
     // No policy needs to be disabled, because password policies cannot inspect a hash.
     policy_bypass_sql: ["DO 0"; 2],
+};
+
+/// The password in a backup may have been revoked since, so a restore keeps none.
+pub(super) const RESTORE_DIALECT: Dialect = Dialect {
+    user_auth_clauses: |password| {
+        vec![format!("IDENTIFIED BY {}", literal(password.reveal())), "DISCARD OLD PASSWORD".to_owned()]
+    },
+    ..PASSWORD_RESET_DIALECT
 };
 
 /// What `probe_write` writes.

@@ -5,7 +5,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::{Mysql, hash};
+use crate::declared::AccountList;
 use crate::error::EngineError;
+use crate::mysql_family::declared;
 use crate::mysql_family::session::{Call, Row, literal};
 use crate::user_accounts;
 use crate::user_accounts::{
@@ -35,7 +37,7 @@ impl UserAccounts for Mysql {
         let (call, user) = (Call::new(COPY_ACTION, deadline), literal(account));
         // As a merge patch, a missing old password or expiry removes that of the restored account.
         let sql = format!(
-            "SELECT host, plugin, HEX(authentication_string) AS hashed, JSON_OBJECT('additional_password', \
+            "SELECT host, plugin, account_locked AS locked, HEX(authentication_string) AS hashed, JSON_OBJECT('additional_password', \
              user_attributes -> '$.additional_password', 'metadata', JSON_OBJECT('{EXPIRY_KEY}', \
              user_attributes -> '$.metadata.{EXPIRY_KEY}')) AS patch FROM mysql.user WHERE user = {user}"
         );
@@ -43,10 +45,10 @@ impl UserAccounts for Mysql {
         Ok(StoredPasswords::new(
             account,
             rows.iter().map(|row| {
-                let [host, plugin, hashed, patch] = ["host", "plugin", "hashed", "patch"].map(|column| literal(row.text(column)));
+                let [host, plugin, locked, hashed, patch] = ["host", "plugin", "locked", "hashed", "patch"].map(|column| literal(row.text(column)));
                 format!(
-                    "UPDATE mysql.user SET plugin = {plugin}, authentication_string = UNHEX({hashed}), user_attributes = \
-                 JSON_MERGE_PATCH(COALESCE(user_attributes, '{{}}'), {patch}) WHERE user = {user} AND host = {host}"
+                    "UPDATE mysql.user SET plugin = {plugin}, account_locked = {locked}, authentication_string = UNHEX({hashed}), \
+                     user_attributes = JSON_MERGE_PATCH(COALESCE(user_attributes, '{{}}'), {patch}) WHERE user = {user} AND host = {host}"
                 )
             }),
         ))
@@ -56,6 +58,18 @@ impl UserAccounts for Mysql {
         let call = Call::new(COPY_ACTION, deadline);
         let sql = format!("SET GLOBAL read_only = OFF; {}SET GLOBAL super_read_only = ON", passwords.sql);
         Ok(self.unlogged.lock(&call).await?.run(&call, &sql).await?)
+    }
+
+    async fn list_accounts(&self, deadline: Duration) -> Result<AccountList, EngineError> {
+        let call = Call::new(COPY_ACTION, deadline);
+        let logins = "SELECT user AS name, host, CONCAT_WS(' ', plugin, HEX(authentication_string), account_locked, \
+            HEX(user_attributes -> '$.additional_password')) AS login FROM mysql.user";
+        Ok(declared::list_accounts(&mut *self.unlogged.lock(&call).await?, &call, logins).await?)
+    }
+
+    async fn lock_restored_account(&self, account: &str, deadline: Duration) -> Result<(), EngineError> {
+        let lock = format!("UPDATE mysql.user SET account_locked = 'Y' WHERE user = {}", literal(account));
+        self.import_passwords(&StoredPasswords::new(account, [lock].into_iter()), deadline).await
     }
 
     async fn renew_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {

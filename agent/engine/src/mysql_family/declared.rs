@@ -7,10 +7,11 @@ use regent_core::declared::{Access, Privilege, User};
 use super::clients;
 use super::session::{Call, PersistentConnection, Row, Session, SqlError, escape_wildcards, identifier, literal};
 use crate::EngineError;
-use crate::declared::{ACTION, Catalog, Grants, STATEMENT_TIMEOUT, refused};
+use crate::declared::{ACTION, AccountList, Catalog, Grants, STATEMENT_TIMEOUT, refused};
 use crate::user_accounts::{READ_PRIVILEGES, WRITE_PRIVILEGES, native_hash};
 
 const TABLE: &str = "regent.declared_objects";
+const FIND_TABLE_SQL: &str = "SHOW TABLES FROM regent LIKE 'declared_objects'";
 /// `ER_NONEXISTING_GRANT`.
 const NO_SUCH_GRANT: u16 = 1141;
 
@@ -27,6 +28,24 @@ pub(crate) struct FamilyCatalog<'a> {
     pub(crate) writer: &'a dyn PrimaryWriter,
     /// The privileges that defeat fencing, separated by commas.
     pub(crate) bypass_privileges: &'static str,
+}
+
+/// `logins_sql` returns each account's `name`, `host` and `login`.
+pub(crate) async fn list_accounts(session: &mut Session, call: &Call, logins_sql: &str) -> Result<AccountList, SqlError> {
+    let mut list = AccountList::default();
+    for row in session.rows(call, &format!("SELECT * FROM ({logins_sql}) a WHERE name NOT REGEXP '^regent(_|$)'")).await? {
+        let (name, host) = (row.text("name"), row.text("host"));
+        let grants = match session.rows(call, &format!("SHOW GRANTS FOR {}@{}", literal(name), literal(host))).await {
+            Err(failed) if failed.number == NO_SUCH_GRANT => Vec::new(),
+            grants => grants?,
+        };
+        list.add(name, &format!("{host} {}", row.text("login")), grants.iter().map(|grant| grant.first().to_owned()));
+    }
+    if !session.rows(call, FIND_TABLE_SQL).await?.is_empty() {
+        let records = session.rows(call, &format!("SELECT name, record FROM {TABLE}")).await?;
+        records.iter().for_each(|row| list.add_record(row.text("name"), row.text("record")));
+    }
+    Ok(list)
 }
 
 fn account(user: &User) -> String {
@@ -104,7 +123,7 @@ impl FamilyCatalog<'_> {
 #[async_trait]
 impl Catalog for FamilyCatalog<'_> {
     async fn records(&self) -> Result<Vec<(String, String)>, EngineError> {
-        if self.rows("SHOW TABLES FROM regent LIKE 'declared_objects'").await?.is_empty() {
+        if self.rows(FIND_TABLE_SQL).await?.is_empty() {
             let columns = "name VARCHAR(80) PRIMARY KEY, record TEXT NOT NULL";
             self.write(&format!("CREATE TABLE IF NOT EXISTS {TABLE} ({columns}) ENGINE=InnoDB COLLATE utf8mb4_bin")).await?;
         }

@@ -5,9 +5,9 @@ use regent_core::declared::{Access, Declaration, Outcomes, Privilege, User};
 use tokio::time::Instant;
 
 use super::Postgres;
-use super::session::{Call, PersistentConnection, Row, identifier, literal};
+use super::session::{Call, PersistentConnection, Row, SessionGuard, identifier, literal};
 use crate::EngineError;
-use crate::declared::{ACTION, Catalog, DeclaredObjects, Grants, Reconciler, STATEMENT_TIMEOUT};
+use crate::declared::{ACTION, AccountList, Catalog, DeclaredObjects, Grants, Reconciler, STATEMENT_TIMEOUT};
 
 const TABLE: &str = "regent_declared.objects";
 
@@ -23,6 +23,29 @@ impl DeclaredObjects for Postgres {
 }
 
 struct PostgresCatalog(PersistentConnection);
+
+pub(super) async fn list_accounts(session: &mut SessionGuard<'_>) -> Result<AccountList, EngineError> {
+    let mut list = AccountList::default();
+    let roles = "SELECT rolname::text AS name, ROW(rolcanlogin, rolpassword, extract(epoch FROM rolvaliduntil))::text AS login, \
+        ROW(rolsuper, rolcreaterole, rolcreatedb, rolreplication, rolbypassrls, ARRAY(SELECT ROW(roleid::regrole::text, admin_option) \
+        FROM pg_auth_members WHERE member = r.oid ORDER BY 1))::text AS privileges FROM pg_authid r WHERE rolname !~ '^regent(_|$)'";
+    for row in session.rows(roles).await? {
+        list.add(row.text("name"), row.text("login"), [row.text("privileges").to_owned()]);
+    }
+    if !session.rows(&format!("SELECT WHERE to_regclass('{TABLE}') IS NOT NULL")).await?.is_empty() {
+        let records = session.rows(&format!("SELECT name, record FROM {TABLE}")).await?;
+        records.iter().for_each(|row| list.add_record(row.text("name"), row.text("record")));
+    }
+    Ok(list)
+}
+
+/// Locks both logins of a user.
+pub(super) async fn lock_logins(session: &mut SessionGuard<'_>, name: &str) -> Result<(), EngineError> {
+    for row in session.rows(&format!("SELECT rolname FROM pg_authid r WHERE {}", is_login_of(name))).await? {
+        session.run(&format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", identifier(row.text("rolname")))).await?;
+    }
+    Ok(())
+}
 
 /// A condition on `pg_authid r` for a role and the second login that a password rotation gives it.
 fn is_login_of(name: &str) -> String {
@@ -149,9 +172,7 @@ impl Catalog for PostgresCatalog {
     }
 
     async fn lock_user(&self, name: &str) -> Result<(), EngineError> {
-        for role in self.logins(name).await? {
-            self.run(&format!("ALTER ROLE {role} NOLOGIN PASSWORD NULL")).await?;
-        }
+        lock_logins(&mut self.0.lock(Call::new(ACTION, STATEMENT_TIMEOUT)).await?, name).await?;
         let sessions = "pg_stat_activity JOIN pg_authid r ON r.oid = usesysid";
         self.run(&format!("SELECT pg_terminate_backend(pid) FROM {sessions} WHERE {}", is_login_of(name))).await
     }

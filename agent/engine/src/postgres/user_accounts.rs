@@ -9,8 +9,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ring::{digest, hmac, pbkdf2};
 
-use super::Postgres;
 use super::session::{Call, Row, SessionGuard, identifier, literal};
+use super::{Postgres, declared};
+use crate::declared::AccountList;
 use crate::error::EngineError;
 use crate::user_accounts;
 use crate::user_accounts::{
@@ -128,6 +129,14 @@ impl UserAccounts for Postgres {
         }
         let mirror = if passwords.has_second_role { mirror_role_sql(&rows, first, &second) } else { String::new() };
         session.run(&format!("BEGIN; SET LOCAL pg_stat_statements.track = 'none'; {mirror} {} COMMIT", passwords.sql)).await
+    }
+
+    async fn list_accounts(&self, deadline: Duration) -> Result<AccountList, EngineError> {
+        declared::list_accounts(&mut self.control.lock(Call::new(COPY_ACTION, deadline)).await?).await
+    }
+
+    async fn lock_restored_account(&self, account: &str, deadline: Duration) -> Result<(), EngineError> {
+        declared::lock_logins(&mut self.control.lock(Call::new(COPY_ACTION, deadline)).await?, account).await
     }
 }
 

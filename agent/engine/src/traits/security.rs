@@ -17,6 +17,11 @@ pub trait Accounts: Send + Sync {
     #[released_as(renew)]
     fn password_reset_start(&self, generated: &Secret) -> PasswordReset;
 
+    /// Like [`Self::password_reset_start`], but no account that is reset keeps its old password.
+    fn restored_data_start(&self, generated: &Secret) -> PasswordReset {
+        self.password_reset_start(generated)
+    }
+
     /// Online password rotation for Regent's accounts.
     #[released_as(passwords)]
     fn password_rotation(&self) -> &dyn Passwords;
