@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Reload the agent that uses this configuration file.
-    #[arg(long, env = "REGENT_CONFIG")]
+    #[arg(long, env = "REGENT_CONFIG", default_value = regent_node::config::source::INSTALLED_FILE)]
     config: PathBuf,
     /// Run the checks without restarting the agent.
     #[arg(long)]

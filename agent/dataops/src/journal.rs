@@ -23,7 +23,6 @@ const PARALLEL_READS: usize = 32;
 
 // Arguments of `regent journal`.
 #[derive(clap::Args)]
-#[command(mut_arg("config", |config| config.required_unless_present("cluster")))]
 pub struct Args {
     #[command(flatten)]
     source: ConfigSource,

@@ -13,7 +13,7 @@ use crate::command::StoreArgs;
 
 #[derive(clap::Args)]
 #[command(
-    mut_arg("config", |config| config.required_unless_present("url").help("Use the repository and the cluster of this member")),
+    mut_arg("config", |config| config.help("Use the repository and the cluster of this member")),
     mut_arg("url", |url| url.requires("cluster"))
 )]
 pub(crate) struct LocationArgs {
