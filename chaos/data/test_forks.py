@@ -59,7 +59,7 @@ def test_production_turns_red_and_keeps_its_history(order):
 
         wait_red(production, "BackupForked")
         own = wait_for_status(production, "a backup", lambda seen: seen["restorable_ms"] and not seen["doing"])["history"]
-        latest, refusal = work(production), error_of(lambda: dry_run(production, "--latest"))
+        latest, refusal = (work(production), error_of(lambda: dry_run(production, "--latest")))
         assert own != theirs and own in refusal and theirs in refusal and "BackupForked" in refusal
         assert "BackupForked" in error_of(lambda: production.ctl("restore", "--latest", "--dry-run"))
         restore(production, before, f"--at={at}", f"--backup-history={own}")
@@ -70,3 +70,15 @@ def test_production_turns_red_and_keeps_its_history(order):
         wait_green(production)
         restore(production, latest, "--latest")
         dry_run(production, f"--at={at}")
+
+
+def test_cluster_that_started_empty_does_not_hide_its_predecessor():
+    with Cluster() as lost:
+        wait_green(lost.start())
+        held, history = work(lost), status(lost.first)["history"]
+    with Cluster() as empty:
+        empty.config = lost.config
+        wait_green(empty.start())
+    refusal = error_of(lambda: dry_run(lost, "--latest"))
+    assert "TargetAmbiguous" in refusal and history in refusal
+    restore(lost, held, "--latest", f"--backup-history={history}")

@@ -28,6 +28,8 @@ pub(super) struct RestorePlan {
     /// Warnings about what the plan cannot use: skipped base backups, and WAL or binlog after a gap in the archive.
     pub(super) shortfalls: Vec<String>,
     warnings: Vec<String>,
+    /// Names the choices if an earlier, unrelated cluster of this name has backups too.
+    choice: Option<String>,
     /// The transactions on the way to the target that an earlier replay has failed on.
     pub(super) unreplayable: Vec<Unreplayable>,
     /// The transactions that the operator allows to be left out.
@@ -42,14 +44,20 @@ impl RestorePlan {
         selector: &HistorySelector,
         request: &SearchRequest,
     ) -> anyhow::Result<Self> {
-        let search::SearchResult { candidate, backups: history, shortfalls, other_damage, unreplayable } =
+        let search::SearchResult { candidate, backups: history, shortfalls, other_damage, unreplayable, rivals } =
             Box::pin(search::search(store, cluster, selector, request)).await?;
         let HistoryPlan { founding: record, found, twice: time_ambiguity, .. } = candidate;
         let (recovery_plan, base) = found?;
         if !store.can_restore() {
             history.check_key(&recovery_plan).await?;
         }
+        let describe = |record: &HistoryRecord| format!("{} (since {})", record.id, record.at);
+        let earlier = rivals.iter().map(describe).reduce(|list, next| format!("{list}, {next}"));
+        let choice = earlier.map(|earlier| {
+            format!("the newest cluster of this name, {}, was not restored from the earlier {earlier}", describe(&record))
+        });
         Ok(Self {
+            choice,
             history,
             recovery_plan,
             base,
@@ -67,6 +75,12 @@ impl RestorePlan {
         let names = transactions.iter().map(|text| transaction_name(text, &self.recovery_plan.position));
         self.skippable = names.collect::<Result<_, _>>().map_err(|error| anyhow!("--skip-transaction: {error}"))?;
         Ok(())
+    }
+
+    /// The newest cluster may be an empty one that was started by mistake, after the loss of the earlier one.
+    pub(super) fn check_unambiguous(&self) -> anyhow::Result<()> {
+        let Some(choice) = &self.choice else { return Ok(()) };
+        bail!(Reason::TargetAmbiguous.tag(format!("{choice}: select one with --backup-history")))
     }
 
     /// Refuses a restore that may meet an unreplayable transaction, unless the operator allows it to be left out.
@@ -128,7 +142,7 @@ impl fmt::Display for RestorePlan {
         if let Some(ambiguity) = &self.time_ambiguity {
             writeln!(f, "  CLOCKS   {ambiguity}")?;
         }
-        for warning in self.shortfalls.iter().chain(&self.warnings) {
+        for warning in self.shortfalls.iter().chain(&self.warnings).chain(&self.choice) {
             writeln!(f, "  WARNING  {warning}")?;
         }
         for record in &self.unreplayable {

@@ -1,6 +1,7 @@
 //! Searches a cluster's backup histories for a base backup and log that reach the recovery target without damaged objects.
 
 use anyhow::{bail, ensure};
+use regent_archive::layout::split_history_id;
 use regent_archive::{
     BackupHistory, BaseId, Damage, HistoryPlan, HistoryRecord, HistorySelector, Outline, Plan, RecoveryTarget, Repository, Span,
     Unreplayable, selection,
@@ -28,6 +29,8 @@ pub(super) struct SearchResult {
     /// Damage that does not affect the result.
     pub(super) other_damage: Option<String>,
     pub(super) unreplayable: Vec<Unreplayable>,
+    /// The histories of earlier clusters that reach the target too, and whose data the selected cluster never had.
+    pub(super) rivals: Vec<HistoryRecord>,
 }
 
 /// The recovery target cannot be reached from the backups.
@@ -76,7 +79,30 @@ pub(super) async fn search(
             others.push(history);
         }
     }
-    choose_history(found, selector, request, &list_others(&others))
+    let reaching = found.iter().filter(|found| found.candidate.found.is_ok());
+    let mut rivals: Vec<HistoryRecord> = reaching.map(|found| found.candidate.founding.clone()).collect();
+    let chosen = choose_history(found, selector, request, &list_others(&others))?;
+    remove_ancestors((store, cluster), &all, &chosen.candidate.founding, &mut rivals).await?;
+    Ok(SearchResult { rivals, ..chosen })
+}
+
+/// Removes from `rivals` the histories of the cluster of `chosen`, and of those that it was restored from.
+async fn remove_ancestors(
+    (store, cluster): (&Repository, &str),
+    all: &[HistoryRecord],
+    chosen: &HistoryRecord,
+    rivals: &mut Vec<HistoryRecord>,
+) -> anyhow::Result<()> {
+    let mut cluster_id = split_history_id(&chosen.id).0.to_owned();
+    // The bound ends a cycle.
+    for _ in all {
+        rivals.retain(|rival| split_history_id(&rival.id).0 != cluster_id);
+        let first = all.iter().find(|history| split_history_id(&history.id).0 == cluster_id).filter(|_| !rivals.is_empty());
+        let Some(first) = first else { break };
+        let Some(predecessor) = BackupHistory::open(store, cluster, &first.id).predecessor().await? else { break };
+        cluster_id = predecessor.cluster_id;
+    }
+    Ok(())
 }
 
 fn choose_history(
@@ -175,7 +201,7 @@ async fn search_history(
             }
         }
     }
-    Ok(SearchResult { candidate, backups, shortfalls, other_damage, unreplayable })
+    Ok(SearchResult { candidate, backups, shortfalls, other_damage, unreplayable, rivals: Vec::new() })
 }
 
 async fn ends_before(backups: &BackupHistory, plan: &Plan, record: &Unreplayable) -> anyhow::Result<bool> {
