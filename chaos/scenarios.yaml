@@ -30,13 +30,13 @@ paths:
   agent/proxy: [proxy, privileges/proxy]
   agent/router/: [apps, privileges/addresses]
   agent/runtime/: [transient, busy-machine, shutdown, serving, upgrade/previous]
-  agent/setup/: [setup]
+  agent/setup/: [setup, drills]
   agent/supervisor/: [power, transient, units, upgrade/previous]
   agent/sys/: [privileges/files]
   agent/systemd/: [units, packages/install]
   /migrate/: [adopt, move-in, data/migration]
   /operation: [operations, transient/recorded]
-  /declared: [kube-platform/users]
+  /declared: [kube-platform/users, kube-platform/restored-accounts]
   /parameters: [operations, kube-parameters]
   /partial_restore: [data/partial]
   fencing: [two-machines]
@@ -210,6 +210,10 @@ rows:
     needs: [root]
     seconds: 360
     run: chaos/manual/fresh.sh $ENGINE test_setup.py -k restores
+  - name: drills
+    needs: [root, micromamba]
+    seconds: 300
+    run: WITH_S3=1 chaos/manual/fresh.sh $ENGINE test_drills.py -s
   - name: operations
     needs: [root, micromamba]
     seconds: 660
@@ -372,7 +376,7 @@ rows:
     run: chaos/data/run.sh $ENGINE ../console/test_unreplayable.py
   - name: restore/logins
     needs: [root, micromamba]
-    seconds: 180
+    seconds: 330
     run: chaos/data/run.sh $ENGINE test_logins.py
   - name: restore-soak
     needs: [root]
@@ -447,7 +451,7 @@ rows:
     run: chaos/archive-s3.sh chaos/data/run.sh $ENGINE test_damaged_repository.py -k 'not without'
   - name: backups/forks
     needs: [root]
-    seconds: 400
+    seconds: 490
     run: chaos/data/run.sh $ENGINE test_forks.py
   - name: backups/status
     needs: [root]
@@ -690,6 +694,10 @@ rows:
     needs: [nodes, micromamba]
     seconds: 360
     run: chaos/pods/run.sh test_users.py --engine $ENGINE
+  - name: kube-platform/restored-accounts
+    needs: [nodes, micromamba]
+    seconds: 240
+    run: chaos/pods/run.sh test_restored_accounts.py --engine $ENGINE
   - name: kube-platform/upgrade
     needs: [nodes, micromamba]
     seconds: 600

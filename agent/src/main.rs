@@ -36,11 +36,13 @@ struct Cli {
 #[derive(Subcommand)]
 #[command(defer = true)]
 enum Command {
-    /// Create a cluster on this host, adopting any existing data, and print the command that adds other hosts.
+    /// Create a cluster on this host, with any existing data or from backups, and print the command that adds other hosts.
     #[command(after_help = "Examples:
   regent init --cluster shop --dry-run
   regent init --cluster shop --address 10.0.0.1 --json
-  regent init --cluster shop --fencing-file fencing.yaml --virtual-ip 10.0.0.100")]
+  regent init --cluster shop --fencing-file fencing.yaml --virtual-ip 10.0.0.100
+  regent init --replace shop --store s3://backups/regent --store-options s3 --key backup.key
+  regent init --copy shop --store file:///mnt/backups --at '2026-11-21 10:59:59+01'")]
     Init(regent_setup::init::Args),
     /// Add this host to a cluster, as a replica or a witness.
     #[command(after_help = "Examples:
@@ -94,7 +96,7 @@ enum Command {
     /// Validate a configuration file without changing anything. The database server's binary checks the parameters.
     Check {
         /// Validate this configuration file.
-        #[arg(long)]
+        #[arg(long, default_value = config::source::INSTALLED_FILE)]
         config: PathBuf,
         /// Only read the files of this service. The command passes this flag to itself, as that service's user.
         #[arg(long, hide = true, value_parser = ["agent", "archiver"])]
@@ -121,6 +123,9 @@ enum Command {
     Dispose(dispose::Args),
     /// Bootstrap a cluster from a backup, restored to a point in time (PITR).
     Restore(restore::Args),
+    /// Print what a backup repository has for a new cluster, including its secrets. `regent init` runs this command.
+    #[command(hide = true)]
+    BackupSource(restore::rebuild::Args),
     /// Verify or restore a volume snapshot in a pod. Regent's controllers generate this command.
     #[command(hide = true)]
     Volume(restore::snapshot::Args),
@@ -272,7 +277,7 @@ impl Command {
             Self::Archive(_) | Self::Backup(_) | Self::Dump(_) | Self::Repository(_) | Self::Journal(_) | Self::Dispose(_) => {
                 Reason::BackupFailed
             }
-            Self::Restore(_) | Self::VerifyBackup(_) | Self::Volume(_) => Reason::RestoreFailed,
+            Self::Restore(_) | Self::BackupSource(_) | Self::VerifyBackup(_) | Self::Volume(_) => Reason::RestoreFailed,
             Self::Adopt(_) | Self::Migrate(_) => Reason::MigrationFailed,
             Self::Init(_)
             | Self::Join(_)
@@ -342,6 +347,7 @@ fn main() -> ExitCode {
         Command::Journal(args) => journal::run(&args),
         Command::Dispose(args) => dispose::run(&args),
         Command::Restore(args) => regent_dataops::run_restore(&args),
+        Command::BackupSource(args) => restore::rebuild::run(&args),
         Command::Volume(args) => restore::snapshot::run(&args),
         Command::Adopt(args) => adopt::run(&args),
         Command::Migrate(args) => online::run(&args),

@@ -74,6 +74,21 @@ impl Key {
     pub fn can_decrypt(&self) -> bool {
         !self.identities.is_empty()
     }
+
+    #[must_use]
+    pub fn public_keys(&self) -> &BTreeSet<String> {
+        &self.public_keys
+    }
+
+    /// Blocks the thread.
+    pub fn encrypt(&self, bytes: &[u8]) -> io::Result<Vec<u8>> {
+        encode(bytes, Some(self))
+    }
+
+    /// The inverse of [`Self::encrypt`].
+    pub fn decrypt(&self, encrypted: &[u8]) -> io::Result<Vec<u8>> {
+        decode(encrypted, Some(self)).map_err(io::Error::other)
+    }
 }
 
 impl std::fmt::Debug for Key {

@@ -12,6 +12,7 @@ mod logins;
 mod online;
 mod partial;
 mod plan;
+pub mod rebuild;
 mod replay;
 mod rollback;
 pub mod snapshot;
@@ -56,6 +57,9 @@ pub struct Args {
     /// Restore once, and only on the bootstrap member. Runs in a pod before its agent starts.
     #[arg(long, hide = true, requires = "kubernetes")]
     founds: bool,
+    /// Restore on behalf of `regent init`. The superuser gets the configured password, and the application keeps its own.
+    #[arg(long, hide = true, requires = "from", conflicts_with_all = ["in_place", "founds"])]
+    rebuilds: bool,
     /// Replace this member's existing database, and keep the old data until --done or --undo. Regent must be stopped on all
     /// members.
     #[arg(long)]
@@ -223,15 +227,17 @@ async fn execute(
         return Ok(());
     }
     let replaced = history::local_cluster_id(config).filter(|_| args.in_place).map(|cluster_id| (cluster_id, true));
-    let position = target?.restore(config, me, plan, &app_password(config, me)?).await?.print_notes();
-    let (predecessor, is_replaced) = replaced.unwrap_or_else(|| (split_history_id(&plan.record.id).0.to_owned(), false));
+    let password = if args.rebuilds { rebuild::superuser_password(config, me) } else { app_password(config, me) }?;
+    let position = target?.restore(config, me, plan, &password).await?.print_notes();
+    let is_lost = args.rebuilds && plan.record.cluster == config.cluster;
+    let (predecessor, is_replaced) = replaced.unwrap_or_else(|| (split_history_id(&plan.record.id).0.to_owned(), is_lost));
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
     if let Err(error) = crate::repository::related::write_predecessor(data, predecessor, is_replaced) {
         println!("WARNING: the new cluster will not list or expire the earlier backups: {error:#}");
     }
     println!("Restored and verified: the database is at position {position}.");
     let others = if args.in_place { "after `regent restore --follow` there" } else { "with empty data directories" };
-    if !args.founds {
+    if !args.founds && !args.rebuilds {
         println!("Start Regent on this member now, then on the others, {others}: they clone the data.");
         println!("The cluster waits for all of its `members`. Remove a lost one from that list on each host first.");
     }
@@ -257,6 +263,7 @@ async fn plan_restore(args: &Args, config: &Config, request: &SearchRequest) -> 
     plan.allow_skips(&args.skip_transaction)?;
     // A drill finds out whether the record is right. A pod has no other way to try.
     if !args.wish.drill && !args.founds {
+        plan.check_unambiguous()?;
         plan.check_replayable()?;
     }
     println!("{plan}");

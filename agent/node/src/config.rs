@@ -14,6 +14,7 @@ mod notifications;
 mod overlay;
 pub(crate) mod parse_error;
 mod passwords;
+pub mod policy;
 pub mod source;
 #[cfg(test)]
 mod tests;

@@ -12,5 +12,6 @@ pub mod final_position;
 pub mod journal_outbox;
 pub mod record;
 pub mod restore_request;
+pub mod saved_configuration;
 pub mod snapshot_marks;
 pub mod unreplayable;

@@ -12,12 +12,12 @@ mod change;
 mod drift;
 pub(crate) mod parameters;
 pub(crate) mod peer;
-mod policy;
 mod progress;
 pub(crate) mod reconcile;
 pub(crate) mod record;
 pub(crate) mod requests;
 pub(crate) mod restart;
+mod save;
 mod secrets;
 pub(crate) mod settings;
 mod status;
@@ -125,6 +125,7 @@ impl Operations {
 pub(crate) fn start(shared: &Arc<Shared>) {
     crate::task::spawn(reconcile::run(Arc::clone(shared)));
     crate::task::spawn(reconcile::maintain(Arc::clone(shared)));
+    crate::task::spawn(save::run(Arc::clone(shared)));
     crate::task::spawn(progress::run(Arc::clone(shared)));
     crate::task::spawn(restart::coordinate(Arc::clone(shared)));
     crate::task::spawn(restart::own_turn::watch(Arc::clone(shared)));

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use regent_sys::fs::{self, File};
+use regent_sys::fs::File;
 
 use crate::instance::Instance;
 use crate::plan::Plan;
-use crate::{CONFIG, ETC, apply, config_text};
+use crate::staging::Staging;
+use crate::{CONFIG, apply};
 
 #[derive(clap::Args)]
 pub(crate) struct AdoptOptions {
@@ -25,17 +26,8 @@ pub(crate) struct AdoptOptions {
 
 /// Runs the adoption's checks against a temporary copy of the planned files. Prints the report.
 pub(crate) fn dry_run(plan: &Plan, old: &Instance, options: &AdoptOptions) -> anyhow::Result<()> {
-    let staging = tempfile::Builder::new().prefix("regent-init").tempdir_in("/run")?;
-    for file in &plan.files {
-        if let Ok(name) = file.path.strip_prefix(ETC) {
-            regent_sys::file::write_private(&staging.path().join(name), &file.text)?;
-        }
-    }
-    // The CA does not exist yet, so use development TLS, whose certificates are not checked.
-    let text = config_text::without_keys(&plan.config, &["tls"]) + &format!("tls: {{ development: {ETC} }}\n");
-    let config = staging.path().join("regent.yaml");
-    fs::write(&config, text.replace(ETC, &staging.path().to_string_lossy()))?;
-    execute(command(&config, old, options)?.arg("--dry-run"), true)
+    let staging = Staging::of(plan)?;
+    execute(command(&staging.path("regent.yaml"), old, options)?.arg("--dry-run"), true)
 }
 
 pub(crate) fn run(plan: &Plan, old: &Instance, options: &AdoptOptions, lock: &File) -> anyhow::Result<()> {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::server::Server;
-use crate::{AGENT_DIR, CLIENT_RULES, ETC, TLS_DIR};
+use crate::{AGENT_DIR, CLIENT_MAPS, CLIENT_RULES, ETC, TLS_DIR};
 
 /// An entry of `members`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -39,7 +39,8 @@ pub(crate) struct NewCluster<'a> {
     pub(crate) data_dir: &'a Path,
     pub(crate) port: Option<u16>,
     pub(crate) lease_ms: Option<u64>,
-    pub(crate) adopts_existing_data: bool,
+    /// Further lines of the `database` section.
+    pub(crate) logins: &'a str,
 }
 
 impl Peer {
@@ -79,14 +80,22 @@ database:
     if !is_postgres {
         text += "  admin_port: 33062\n  root_host: localhost\n";
     }
-    if !cluster.adopts_existing_data {
-        text += &format!("  root_password_file: {ETC}/superuser\n");
-        text += &format!("  application: {{ user: app, password_file: {ETC}/app, database: app }}\n");
-    } else if is_postgres {
-        text += &format!("  client_rules_file: {CLIENT_RULES}\n  client_maps_file: {ETC}/client-maps.conf\n");
-    }
+    text += cluster.logins;
     text.extend(cluster.lease_ms.map(|lease| format!("settings: {{ lease_ms: {lease} }}\n")));
     text
+}
+
+/// The lines for the superuser, and for the application's user and database.
+pub(crate) fn accounts(application: Option<(&str, &str)>) -> String {
+    let application = application.map(|(user, database)| {
+        format!("  application: {{ user: {}, password_file: {ETC}/app, database: {} }}\n", json!(user), json!(database))
+    });
+    format!("  root_password_file: {ETC}/superuser\n{}", application.unwrap_or_default())
+}
+
+/// The lines for PostgreSQL's `pg_hba.conf` and `pg_ident.conf`.
+pub(crate) fn client_rules() -> String {
+    format!("  client_rules_file: {CLIENT_RULES}\n  client_maps_file: {CLIENT_MAPS}\n")
 }
 
 /// Adapts another member's configuration to `machine`. `members` must include the new member.
@@ -161,9 +170,14 @@ mod tests {
 
     fn inherit(server: Option<Server>) -> String {
         let (engine, data_dir) = (EngineKind::Mysql, Path::new(crate::DATA_DIR));
-        let first =
-            template(&NewCluster { name: "null", engine, data_dir, port: None, lease_ms: None, adopts_existing_data: false })
-                + "tags:\n  nofailover: true\n# Nightly\nbackup:\n  store: s3://backups/regent\n  options_file: /etc/regent/s3";
+        let first = template(&NewCluster {
+            name: "null",
+            engine,
+            data_dir,
+            port: None,
+            lease_ms: None,
+            logins: &accounts(Some(("app", "app"))),
+        }) + "tags:\n  nofailover: true\n# Nightly\nbackup:\n  store: s3://backups/regent\n  options_file: /etc/regent/s3";
         let machine = Machine { address: "fd00::2".parse().unwrap(), server, cache_mb: 512 };
         let me = Peer::new(MemberId(2), machine.address, machine.server.is_none(), &parse(&first).unwrap());
         for_member(&first, me.id, &machine, &[me]).unwrap()

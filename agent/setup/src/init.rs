@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use regent_core::versions::Version;
 use regent_core::{EngineKind, MemberId, Reason};
 use regent_node::config::Config;
@@ -14,7 +14,10 @@ use serde_json::json;
 
 use crate::apply::{self, SetupState};
 use crate::config_text::{self, Machine, NewCluster};
+use crate::instance::Instance;
 use crate::plan::{self, File, Plan, Readers};
+use crate::rebuild::{Inheritance, RebuildOptions};
+use crate::server::Server;
 use crate::{
     CA_DIR, CONFIG, DATA_DIR, ETC, Options, adopt, cluster, fencing, host, instance, join_service, server, token, virtual_ip,
 };
@@ -54,9 +57,11 @@ pub struct Args {
     adoption: adopt::AdoptOptions,
     #[command(flatten)]
     options: Options,
+    #[command(flatten)]
+    rebuild: RebuildOptions,
 }
 
-fn cluster_name(text: &str) -> Result<String, &'static str> {
+pub(crate) fn cluster_name(text: &str) -> Result<String, &'static str> {
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     (is_plain && (1..=100).contains(&text.len())).then(|| text.to_owned()).ok_or("use 1 to 100 letters, digits and - _ .")
 }
@@ -79,6 +84,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         ensure!(has_ca, Reason::AlreadyBootstrapped.tag(message));
         require_unchanged(args, &config)?;
         if plan.is_none() {
+            args.rebuild.require_unused(&config)?;
             crate::replace_ca::require_current()?;
         }
         if args.options.dry_run {
@@ -86,38 +92,67 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             return Ok(());
         }
         plan.as_ref().map_or_else(apply::require_running, |plan| bootstrap(args, plan, &config, &lock))?;
-        enable_joining(args, &config, plan.is_some()).await
+        enable_joining(args, &config, plan.as_ref()).await
     })
 }
 
-/// Inspects the host and runs all checks.
-fn plan(args: &Args) -> anyhow::Result<Plan> {
-    let installed = server::installed(args.options.server.as_deref())?;
-    let engine = args.engine.map_or_else(|| server::only_engine(&installed), Ok)?;
+/// The data that the new cluster starts with.
+enum Origin {
+    Empty,
+    Adopted(Instance),
+    Backup(Inheritance),
+}
+
+/// Returns the server to run, the data, and the empty instances to disable.
+fn inspect(args: &Args) -> anyhow::Result<(Server, Origin, Vec<Instance>)> {
+    let (installed, backup) = (server::installed(args.options.server.as_deref())?, args.rebuild.inspect()?);
+    let engine = backup.as_ref().map(|(source, _)| source.engine).or(args.engine);
+    let engine = engine.map_or_else(|| server::only_engine(&installed), Ok)?;
     let mut instances = instance::find(engine)?;
     let from = args.adoption.from.as_deref().map(fs::canonicalize).transpose().context("cannot use --from")?;
     let old = plan::instance_to_adopt(&instances, from.as_deref())?;
     instances.retain(|instance| !instance.has_data && Some(&instance.directory) != from.as_ref());
-    let version = old.as_ref().and_then(|old| Version::of(&fs::read_to_string(old.directory.join("PG_VERSION")).ok()?));
+    let (version, origin) = match (old, backup) {
+        (Some(old), Some(_)) => bail!(
+            Reason::DataDirectoryNotEmpty.tag(format!("{} holds data: restore on a host without any", old.directory.display()))
+        ),
+        (Some(old), None) => {
+            (fs::read_to_string(old.directory.join("PG_VERSION")).ok().and_then(|text| Version::of(&text)), Origin::Adopted(old))
+        }
+        (None, Some((source, inheritance))) => (Version::of(&source.server_version), Origin::Backup(inheritance)),
+        (None, None) => (None, Origin::Empty),
+    };
     let server = server::choose(&installed, engine, version)?;
     server.check()?;
+    Ok((server, origin, instances))
+}
+
+/// Inspects the host and runs all checks.
+fn plan(args: &Args) -> anyhow::Result<Plan> {
+    let name = args.rebuild.cluster_name(args.cluster.as_deref())?;
     let address = args.options.address.map_or_else(host::address, Ok)?;
-    let cache_mb = plan::cache_mb(engine, host::memory_mb(), args.options.cache_mb)?;
-    let settings = old.is_none().then(|| plan::server_settings(&server, cache_mb));
+    let (server, origin, instances) = inspect(args)?;
+    let cache_mb = plan::cache_mb(server.engine, host::memory_mb(), args.options.cache_mb)?;
+    let (logins, files) = logins_and_files(&origin, &server, cache_mb);
+    let (adopt, rebuild) = match origin {
+        Origin::Empty => (None, None),
+        Origin::Adopted(old) => (Some(old), None),
+        Origin::Backup(inheritance) => (None, Some(Box::new(inheritance))),
+    };
     let mut template = config_text::template(&NewCluster {
-        name: args.cluster.as_deref().unwrap_or("main"),
-        engine,
+        name: name.as_deref().unwrap_or("main"),
+        engine: server.engine,
         data_dir: args.data_dir.as_deref().unwrap_or_else(|| Path::new(DATA_DIR)),
-        port: args.port,
+        port: args.port.or_else(|| rebuild.as_ref()?.port()),
         lease_ms: args.lease_ms,
-        adopts_existing_data: old.is_some(),
+        logins: &logins,
     });
     let devices = read_fencing_file(args)?;
     template.extend(devices.as_ref().map(|_| format!("fencing_file: {}\n", fencing::FILE)));
     template.extend(args.virtual_ip.map(|address| format!("virtual_ip: {{ address: {} }}\n", json!(address))));
     let machine = Machine { address, server: Some(server), cache_mb };
-    let mut plan = Plan { disable: instances, adopt: old, ..Plan::new(&template, FIRST_MEMBER_ID, &machine, &[])? };
-    plan.files.extend(initial_files(settings));
+    let mut plan = Plan { disable: instances, adopt, rebuild, ..Plan::new(&template, FIRST_MEMBER_ID, &machine, &[])? };
+    plan.files.extend(files);
     plan.overrides_cache = args.options.cache_mb.is_some();
     let _listeners = (apply::preflight(&plan)?, host::listen(address, args.join_port)?);
     args.virtual_ip.iter().try_for_each(|address| virtual_ip::require_unused(SocketAddr::new(*address, args.join_port)))?;
@@ -127,6 +162,7 @@ fn plan(args: &Args) -> anyhow::Result<Plan> {
         plan.files.push(File::new(fencing::FILE, Readers::Agent, text));
     }
     plan.adopt.iter().try_for_each(|old| adopt::dry_run(&plan, old, &args.adoption))?;
+    args.rebuild.dry_run(&plan)?;
     Ok(plan)
 }
 
@@ -134,16 +170,27 @@ fn read_fencing_file(args: &Args) -> anyhow::Result<Option<String>> {
     args.fencing_file.as_ref().map(apply::read).transpose()
 }
 
-/// The token and password files. `settings` is `None` for an adopted server, which has its own accounts and parameters.
-fn initial_files(settings: Option<String>) -> Vec<File> {
+/// Returns [`NewCluster::logins`], and the files with the token, passwords and parameters. An adopted server has its own accounts
+/// and parameters.
+fn logins_and_files(origin: &Origin, server: &Server, cache_mb: u64) -> (String, Vec<File>) {
     let secret = |name, readers| File::new(format!("{ETC}/{name}"), readers, token::random_secret() + "\n");
     let password = |name| secret(name, Readers::AgentAndArchiver);
     let mut files = vec![secret("token", Readers::Agent), password("admin"), password("replication")];
-    if let Some(settings) = settings {
-        let settings = File::new(format!("{ETC}/server-settings.yaml"), Readers::AgentAndArchiver, settings);
-        files.extend([password("app"), password("superuser"), settings]);
-    }
-    files
+    let logins = match origin {
+        Origin::Empty => {
+            let settings = plan::server_settings(server, cache_mb);
+            let settings = File::new(format!("{ETC}/server-settings.yaml"), Readers::AgentAndArchiver, settings);
+            files.extend([password("app"), password("superuser"), settings]);
+            config_text::accounts(Some(("app", "app")))
+        }
+        Origin::Adopted(_) if server.engine == EngineKind::Postgres => config_text::client_rules(),
+        Origin::Adopted(_) => String::new(),
+        Origin::Backup(inheritance) => {
+            files.extend(inheritance.files().into_iter().chain([password("superuser")]));
+            inheritance.config_lines()
+        }
+    };
+    (logins, files)
 }
 
 /// Fails if a flag contradicts `config`. A repeated `regent init` must not report success for a cluster that differs from the
@@ -154,7 +201,7 @@ fn require_unchanged(args: &Args, config: &Config) -> anyhow::Result<()> {
     let is_installed =
         |text: String| config.fencing_file.as_ref().is_some_and(|path| apply::read(path).ok().is_none_or(|copy| copy == text));
     crate::require_unchanged(&[
-        ("--cluster", args.cluster.as_ref().is_none_or(|name| *name == config.cluster)),
+        ("--cluster", args.rebuild.cluster_name(args.cluster.as_deref())?.is_none_or(|name| name == config.cluster)),
         ("--fencing-file", read_fencing_file(args)?.is_none_or(is_installed)),
         (
             "--virtual-ip",
@@ -181,12 +228,13 @@ fn bootstrap(args: &Args, plan: &Plan, config: &Config, lock: &fs::File) -> anyh
     }
     apply::certificates(FIRST_MEMBER_ID)?.iter().try_for_each(apply::write)?;
     plan.adopt.iter().try_for_each(|old| adopt::run(plan, old, &args.adoption, lock))?;
+    args.rebuild.run(plan, config, lock)?;
     apply::start(plan)?;
     apply::finish()
 }
 
 /// Waits for the member, starts the join service and prints the `regent join` command.
-async fn enable_joining(args: &Args, config: &Config, changed: bool) -> anyhow::Result<()> {
+async fn enable_joining(args: &Args, config: &Config, plan: Option<&Plan>) -> anyhow::Result<()> {
     let view = cluster::wait_until_ready(config, args.options.timeout).await?;
     cluster::wait(config, args.options.timeout, crate::replace_ca::distrusting_member).await?;
     virtual_ip::require_working(config).await?;
@@ -194,8 +242,10 @@ async fn enable_joining(args: &Args, config: &Config, changed: bool) -> anyhow::
     let token = join_service::start(address, args.token_ttl).await?;
     let quote = if address.is_ipv6() { "'" } else { "" };
     let command = format!("regent join {quote}{address}{quote} --token {}", token.reveal());
+    let notes: Vec<String> = plan.iter().flat_map(|plan| &plan.rebuild).flat_map(|inheritance| inheritance.notes()).collect();
     if args.options.json {
-        let mut outcome = plan::outcome(config, changed);
+        let mut outcome = plan::outcome(config, plan.is_some());
+        outcome["notes"] = json!(notes);
         outcome["join_command"] = json!(command);
         outcome["join_address"] = json!(address);
         outcome["token"] = json!(token.reveal());
@@ -209,6 +259,7 @@ async fn enable_joining(args: &Args, config: &Config, changed: bool) -> anyhow::
     if let Some(app) = config.database.as_ref().and_then(|database| database.application.as_ref()) {
         println!("The password of the user {} is in {}.", app.user, app.password_file.display());
     }
+    notes.iter().for_each(|note| println!("{note}"));
     println!("\nRun this on each other host before {}. Add --witness on a host without a database.\n\n{command}", token.expires);
     Ok(())
 }

@@ -27,8 +27,10 @@ pub mod join_service;
 mod plan;
 mod protocol;
 pub mod proxy;
+mod rebuild;
 pub mod replace_ca;
 mod server;
+mod staging;
 mod token;
 pub mod virtual_ip;
 
@@ -37,10 +39,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const ETC: &str = "/etc/regent";
-const CONFIG: &str = "/etc/regent/regent.yaml";
+const CONFIG: &str = regent_node::config::source::INSTALLED_FILE;
 const CTL_CONFIG: &str = "/etc/regent/ctl.yaml";
 const TLS_DIR: &str = "/etc/regent/tls";
 const CLIENT_RULES: &str = "/etc/regent/client-rules.conf";
+const CLIENT_MAPS: &str = "/etc/regent/client-maps.conf";
 /// Holds the CA's private key. It is outside `/etc/regent`, because operators make that directory readable for the agent's group
 /// and copy it between hosts.
 const CA_DIR: &str = "/var/lib/regent/ca";

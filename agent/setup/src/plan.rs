@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::config_text::{self, Machine, Peer};
 use crate::instance::Instance;
+use crate::rebuild::Inheritance;
 use crate::server::Server;
 use crate::{CONFIG, CTL_CONFIG, DATA_DIR, ETC, TLS_DIR};
 
@@ -41,6 +42,8 @@ pub(crate) struct Plan {
     /// Whether `--cache-mb` overrides the cache size of an adopted server.
     #[serde(default)]
     pub(crate) overrides_cache: bool,
+    #[serde(default)]
+    pub(crate) rebuild: Option<Box<Inheritance>>,
 }
 
 impl File {
@@ -66,7 +69,7 @@ impl Plan {
             units.push("regent-archive".to_owned());
             units.extend(base.virtual_ip.is_some().then(|| crate::virtual_ip::UNIT.to_owned()));
         }
-        Ok(Self { id, config, files, disable: Vec::new(), adopt: None, units, overrides_cache: false })
+        Ok(Self { id, config, files, disable: Vec::new(), adopt: None, units, overrides_cache: false, rebuild: None })
     }
 
     pub(crate) fn steps(&self) -> Vec<String> {
@@ -76,6 +79,7 @@ impl Plan {
         let mut steps = vec![format!("Write the configuration, certificates and passwords of {} to {ETC}.", self.id)];
         steps.extend(self.disable.iter().filter_map(disable));
         steps.extend(self.adopt.iter().map(|old| format!("Stop the server on {} and adopt its data.", old.directory.display())));
+        steps.extend(self.rebuild.iter().flat_map(|inheritance| inheritance.steps()));
         steps.push(format!("Enable and start {}.", self.units.join(", ")));
         steps
     }

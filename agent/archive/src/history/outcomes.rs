@@ -1,5 +1,5 @@
-//! The latest scrub (checksum check of all objects), and the latest failure of each task. They are stored in the repository, so
-//! the primary sees those of every member.
+//! The latest scrub (checksum check of all objects), the latest failure of each task, and the latest configuration. They are
+//! stored in the repository, so the primary sees those of every member.
 
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -9,8 +9,17 @@ use super::BackupHistory;
 use crate::damage::Damage;
 use crate::error::Error;
 use crate::layout::name;
+use crate::object_codec;
 
 const SCRUB_DIR: &str = "scrub";
+const CONFIGURATION_DIR: &str = "configuration";
+
+#[derive(Serialize, Deserialize)]
+struct StoredConfiguration {
+    at: Timestamp,
+    /// Compressed and encrypted like a backup, in hexadecimal.
+    encoded: String,
+}
 
 /// Work that a member does on a schedule or by command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +105,23 @@ impl BackupHistory {
     /// Stores `scrub` in place of the previous result, including its list of damaged objects.
     pub async fn record_scrub(&self, scrub: &Scrub) -> Result<(), Error> {
         self.replace_outcome(SCRUB_DIR, Some(scrub)).await
+    }
+
+    /// Stores the cluster's configuration in place of the previous one.
+    pub async fn record_configuration(&self, configuration: &[u8]) -> Result<(), Error> {
+        let encoded = object_codec::encode(configuration, self.repo.key()).map_err(|error| Error::Invalid(error.to_string()))?;
+        let stored = StoredConfiguration { at: Timestamp::now(), encoded: hex::encode(encoded) };
+        self.replace_outcome(CONFIGURATION_DIR, Some(&stored)).await
+    }
+
+    /// The last configuration, and when it was stored.
+    pub async fn configuration(&self) -> Result<Option<(Timestamp, Vec<u8>)>, Error> {
+        let Some(StoredConfiguration { at, encoded }) = self.latest_outcome(CONFIGURATION_DIR).await? else { return Ok(None) };
+        let decoded = hex::decode(encoded).map_err(|error| error.to_string());
+        let decoded = decoded.and_then(|encoded| object_codec::decode(&encoded, self.repo.key()));
+        decoded
+            .map(|bytes| Some((at, bytes)))
+            .map_err(|reason| Error::damaged(&format!("{}/{CONFIGURATION_DIR}", name::OUTCOMES), reason))
     }
 
     async fn latest_outcome<T: DeserializeOwned>(&self, kind: &str) -> Result<Option<T>, Error> {

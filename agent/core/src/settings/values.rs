@@ -32,6 +32,13 @@ impl Settings {
 
     /// Reads the keys below `settings`. The omitted ones get the values of a new cluster. It does not check their ranges.
     pub fn from_values(values: &Values, engine: EngineKind) -> Result<Self, String> {
+        let settings: InitialSettings =
+            serde_json::from_value(Self::initial_document(values)?).map_err(|error| format!("settings: {error}"))?;
+        Ok(settings.at_bootstrap(engine))
+    }
+
+    /// The `settings` section of a configuration file that bootstraps a cluster with the keys below `settings`.
+    pub fn initial_document(values: &Values) -> Result<Value, String> {
         let mut document = json!({});
         for (key, text) in values {
             let Some(name) = key.strip_prefix("settings.") else { continue };
@@ -44,8 +51,7 @@ impl Settings {
             }
             *name.split('.').fold(&mut document, |node, name| &mut node[name]) = value;
         }
-        let settings: InitialSettings = serde_json::from_value(document).map_err(|error| format!("settings: {error}"))?;
-        Ok(settings.at_bootstrap(engine))
+        Ok(document)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The archiver's work on the primary: it uploads the WAL or binlog. If a copy of the cluster writes to the same backup history
 //! (a fork), it switches to a new history.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -10,7 +11,7 @@ use regent_archive::{BackupHistory, EpochId, Error, HistoryRecord, PrimaryInfo, 
 use regent_core::state::PromotionReason;
 use regent_core::view::ClusterView;
 use regent_core::{Epoch, Position};
-use regent_node::state::backup_history;
+use regent_node::state::{backup_history, exchange, saved_configuration};
 use tokio::time::Instant;
 
 use super::Archiver;
@@ -37,6 +38,8 @@ pub(super) struct PrimaryTasks {
     pub(super) backup_host_monitor: HostMonitor,
     next_fork_check: Instant,
     suspected_fork: Option<SuspectedFork>,
+    /// The configuration that this process has stored in `history`.
+    configuration: Vec<u8>,
 }
 
 /// A fork that is not confirmed yet.
@@ -82,7 +85,8 @@ impl Archiver {
             let scope = BackupScope::new(&self.store, &view.name, &tasks.record.id, &self.backup);
             Retention::start(scope, Disposals::new(&self.config_source, &self.config))
         });
-        Ok(result?)
+        result?;
+        tasks.store_configuration(self.config.exchange()).await.context("cannot store the cluster configuration")
     }
 
     pub(super) async fn upload(&mut self, view: &ClusterView, primary: &PrimaryInfo) -> Result<(), Error> {
@@ -127,6 +131,7 @@ impl Archiver {
             backup_host_monitor,
             next_fork_check: Instant::now(),
             suspected_fork: None,
+            configuration: Vec::new(),
         })
     }
 
@@ -171,6 +176,16 @@ impl PrimaryTasks {
         self.suspected_fork.is_some()
     }
 
+    async fn store_configuration(&mut self, exchange: &Path) -> Result<(), Error> {
+        // An older agent writes none, and neither does one in a pod.
+        let Ok(current) = exchange::read(&exchange.join(saved_configuration::FILE)) else { return Ok(()) };
+        if current != self.configuration {
+            self.history.record_configuration(&current).await?;
+            self.configuration = current;
+        }
+        Ok(())
+    }
+
     async fn check_fork(&mut self, primary: &PrimaryInfo) -> Result<(), Error> {
         if Instant::now() < self.next_fork_check {
             return Ok(());
@@ -178,6 +193,7 @@ impl PrimaryTasks {
         if self.shipper.check_epochs(primary).await? {
             tracing::warn!("Objects were deleted from the backup repository");
             self.history.initialize(&self.record).await?;
+            self.configuration.clear();
             self.rescan();
         }
         self.next_fork_check = Instant::now() + FORK_CHECK_INTERVAL;

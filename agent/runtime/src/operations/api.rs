@@ -17,10 +17,11 @@ use tokio::net::UnixStream;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::{change, drift, peer, policy, requests, restart, settings, status};
+use super::{change, drift, peer, requests, restart, settings, status};
 use crate::power_fencing::api as fencing;
 use crate::security::user_accounts;
 use crate::shared::Shared;
+use regent_node::config::policy;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests run on the thread that renews the lease, so only a few run at once.

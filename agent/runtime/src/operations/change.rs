@@ -16,8 +16,9 @@ use super::api::{describe, host_access_error};
 use super::peer::{self, Presence, Request};
 use super::secrets::{self, Secrets};
 use super::validate::Verdict;
-use super::{policy, reconcile, settings, status};
+use super::{reconcile, settings, status};
 use crate::shared::Shared;
+use regent_node::config::policy;
 
 const VALIDATE_TIMEOUT: Duration = Duration::from_secs(35);
 /// Every change sends the whole configuration through Raft.

@@ -9,7 +9,7 @@ use regent_core::MemberId;
 use regent_core::configuration::{Values, section};
 use regent_engine::client_rules::ClientRules;
 use regent_engine::traits::Parameters;
-use regent_node::config::Config;
+use regent_node::config::{Config, policy};
 use regent_node::state::configuration::{CHECK_REPLY_FILE, CHECK_REQUEST_FILE, read_json, share_with_archiver, write_json};
 use regent_supervisor::protocol::Rpc;
 use serde::{Deserialize, Serialize};
@@ -50,6 +50,10 @@ pub(super) async fn proposal(shared: &Arc<Shared>, from: MemberId, values: Value
     let config = overlay(shared, &values).await?;
     let changed = changed_names(&shared.operations.adopted().values, &values);
     let changes = |name: &str| changed.iter().any(|key| section(key) == name);
+    let encrypts = |config: &Config| config.backup.as_ref().and_then(|_| policy::binlog_encryption(&config.parameters()));
+    if let (Some(name), None) = (encrypts(&config), encrypts(&shared.operations.config())) {
+        bail!("{name}: an encrypted binlog cannot be archived, so backups need it off. backup.key encrypts the archive");
+    }
     if changes("notifications") && !config.witness {
         let (config, dir) = (Arc::clone(&config), shared.agent_dir.clone());
         blocking(move || check_notifications(&config, &dir)).await?;

@@ -4,6 +4,7 @@ use regent_access::NamedToken;
 use regent_core::configuration::{ALL_SECTIONS, section};
 use regent_core::switchover::Policy;
 use regent_core::{EngineKind, server_settings};
+use regent_engine::traits::Parameters;
 
 const BACKUP_TEXTS: [&str; 8] = ["store", "options", "key", "at", "drill_at", "scrub_at", "dump_at", "method"];
 const BACKUP_NUMBERS: &str = "interval_s keep.days keep.weeks keep.months dispose_after_days full_every_days threads max_rate_mb scrub_rate_mb replay_cache_mb";
@@ -31,12 +32,12 @@ const FREE_TEXT: [&str; 9] = [
 const SAFE_AUTH_METHODS: [&str; 5] = ["scram-sha-256", "md5", "password", "cert", "reject"];
 
 /// Gives each parameter one spelling.
-pub(super) fn canonical_key(key: &str) -> String {
+pub fn canonical_key(key: &str) -> String {
     if section(key) == "parameters" { server_settings::canonical_name(key) } else { key.to_owned() }
 }
 
 /// Validates what needs no server. An error never quotes the value, which may be a secret.
-pub(super) fn check(engine: EngineKind, key: &str, value: &str) -> Result<(), String> {
+pub fn check(engine: EngineKind, key: &str, value: &str) -> Result<(), String> {
     let require = |is_met: bool, problem: &str| if is_met { Ok(()) } else { Err(format!("{key}: {problem}")) };
     require(!value.contains('\0'), "the value is not text")?;
     match key.split_once('.').unwrap_or((key, "")) {
@@ -49,9 +50,7 @@ pub(super) fn check(engine: EngineKind, key: &str, value: &str) -> Result<(), St
             server_settings::check_init_sql(engine, name, value).map_err(|error| error.to_string())?;
             let name = server_settings::variable_name(name);
             require(!FIXED_AT_BOOTSTRAP.contains(&name.as_str()), "it cannot change after the bootstrap")?;
-            let is_per_host =
-                regent_engine::relocates_data(&name) || HOST_FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-            require(!is_per_host, "set it in `database.server_settings` on each host")
+            require(!is_per_host(&name), "set it in `database.server_settings` on each host")
         }
         ("client_rules" | "client_maps", _) if !key.contains('.') => {
             require(engine == EngineKind::Postgres, "only PostgreSQL has client rules")
@@ -73,13 +72,26 @@ pub(super) fn check(engine: EngineKind, key: &str, value: &str) -> Result<(), St
     }
 }
 
+/// Whether a parameter refers to other files of its host than those in the data directory.
+pub fn is_per_host(name: &str) -> bool {
+    let name = server_settings::variable_name(name);
+    regent_engine::relocates_data(&name) || HOST_FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// The parameter that makes the server encrypt its binlog.
+pub fn binlog_encryption(parameters: &Parameters) -> Option<String> {
+    let is_on = |value: &str| !["off", "0", "false"].contains(&value.to_ascii_lowercase().as_str());
+    let mut names = parameters.iter().filter(|(_, value)| is_on(value)).map(|(name, _)| server_settings::variable_name(name));
+    names.find(|name| name == "binlog_encryption" || name == "encrypt_binlog")
+}
+
 /// Parses the entry `tokens.NAME`, whose value is `ROLE SHA256`.
-pub(super) fn token(name: &str, value: &str) -> Option<NamedToken> {
+pub fn token(name: &str, value: &str) -> Option<NamedToken> {
     NamedToken::parse(&format!("{name} {value}")).ok().flatten().filter(|token| token.identity.name == name)
 }
 
 /// Whether the change could lead to commands or files on a host. `None` removes the key.
-pub(super) fn needs_host_access(key: &str, value: Option<&str>) -> bool {
+pub fn needs_host_access(key: &str, value: Option<&str>) -> bool {
     match key.split_once('.').unwrap_or((key, "")) {
         ("parameters", name) if FREE_TEXT.contains(&name) => false,
         ("parameters", name) => {

@@ -1,0 +1,189 @@
+//! `regent init --replace` and `--copy`: creates a cluster from a backup repository.
+
+mod inheritance;
+
+use std::ffi::OsString;
+use std::io::{BufRead as _, BufReader, Seek as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, bail, ensure};
+pub(crate) use inheritance::Inheritance;
+use inheritance::Purpose;
+use regent_core::Reason;
+use regent_core::configuration::{Configuration, is_secret, secret_reference};
+use regent_node::config::Config;
+use regent_node::state::configuration;
+use regent_node::state::saved_configuration::BackupSource;
+use regent_sys::file::{self, with_suffix};
+use regent_sys::fs::{self, File};
+
+use crate::plan::Plan;
+use crate::staging::Staging;
+use crate::{apply, host};
+
+#[derive(clap::Args)]
+#[command(next_help_heading = "From backups")]
+#[command(group = clap::ArgGroup::new("source").args(["replace", "copy"]).requires("store").conflicts_with_all(["from", "lease_ms"]))]
+pub(crate) struct RebuildOptions {
+    /// Rebuild this cluster, all of whose hosts are lost. The new one takes over its name, backups, notifications and tokens.
+    #[arg(long, value_name = "CLUSTER", conflicts_with = "cluster", value_parser = crate::init::cluster_name)]
+    replace: Option<String>,
+    /// Restore this cluster as CLUSTER-copy, without its backup settings, notifications, tokens and scheduled events.
+    #[arg(long, value_name = "CLUSTER", value_parser = crate::init::cluster_name)]
+    copy: Option<String>,
+    /// Read the backups from this repository: s3://…, gs://…, az://… or file://…
+    #[arg(long, value_name = "URL", requires = "source")]
+    store: Option<String>,
+    /// Read the repository's options from this file, one `name = value` per line.
+    #[arg(long, value_name = "FILE", requires = "store")]
+    store_options: Option<PathBuf>,
+    /// Read the backup encryption key from this file.
+    #[arg(long, value_name = "FILE", requires = "store")]
+    key: Option<PathBuf>,
+    /// Restore what was committed up to this time. The default is everything that was archived.
+    #[arg(long, value_name = "TIME", requires = "store")]
+    at: Option<String>,
+    /// Restore everything before this transaction: a GTID, or a PostgreSQL transaction ID or LSN.
+    #[arg(long, value_name = "TRANSACTION", requires = "store", conflicts_with = "at")]
+    before: Option<String>,
+    /// Restore from this backup history. A refusal lists the IDs if there is a choice.
+    #[arg(long, value_name = "ID", requires = "store")]
+    backup_history: Option<String>,
+}
+
+impl RebuildOptions {
+    fn source(&self) -> Option<&String> {
+        self.replace.as_ref().or(self.copy.as_ref())
+    }
+
+    /// The new cluster's name. `given` is that of `--cluster`.
+    pub(crate) fn cluster_name(&self, given: Option<&str>) -> anyhow::Result<Option<String>> {
+        let message = "a copy needs another name than its source: change --cluster, or use --replace if the source is lost";
+        ensure!(given.is_none() || given != self.copy.as_deref(), Reason::InvalidRequest.tag(message));
+        Ok(given.map(str::to_owned).or_else(|| self.replace.clone()).or_else(|| Some(format!("{}-copy", self.copy.as_ref()?))))
+    }
+
+    /// A host that is set up restores nothing, and must not seem to.
+    pub(crate) fn require_unused(&self, config: &Config) -> anyhow::Result<()> {
+        let message = format!(
+            "this host is already in cluster {}, so nothing was restored. `regent init` without --store prints the join command",
+            config.cluster
+        );
+        ensure!(self.store.is_none(), Reason::AlreadyBootstrapped.tag(message));
+        Ok(())
+    }
+
+    /// The arguments that select the backup.
+    fn arguments(&self) -> Vec<OsString> {
+        let texts = [
+            ("--from=", self.source()),
+            ("--store=", self.store.as_ref()),
+            ("--at=", self.at.as_ref()),
+            ("--before=", self.before.as_ref()),
+            ("--backup-history=", self.backup_history.as_ref()),
+        ];
+        let files = [("--store-options", &self.store_options), ("--key", &self.key)];
+        let texts = texts.into_iter().filter_map(|(flag, value)| Some(OsString::from(format!("{flag}{}", value?))));
+        let files = files.into_iter().filter_map(|(flag, file)| Some([flag.into(), file.clone()?.into_os_string()])).flatten();
+        texts.chain(files).chain(self.is_latest().then(|| "--latest".into())).collect()
+    }
+
+    fn is_latest(&self) -> bool {
+        self.at.is_none() && self.before.is_none()
+    }
+
+    /// Reads the repository. `None` if no backup is to be restored.
+    pub(crate) fn inspect(&self) -> anyhow::Result<Option<(BackupSource, Inheritance)>> {
+        let Some(store) = self.store.clone() else { return Ok(None) };
+        let read = |file: &Option<PathBuf>| file.as_ref().map(apply::read).transpose();
+        let purpose = match self.replace {
+            Some(_) => Purpose::Replace { store, options: read(&self.store_options)?, key: read(&self.key)? },
+            None => Purpose::Copy,
+        };
+        let mut command = Command::new(std::env::current_exe()?);
+        command.arg("backup-source").args(self.arguments()).args(self.replace.as_ref().map(|_| "--require-lost"));
+        // A pipe could fill up while the progress is being read.
+        let mut output = tempfile::tempfile_in("/run")?;
+        execute(command.stdout(output.try_clone()?)).context("nothing was changed")?;
+        output.rewind()?;
+        let source: BackupSource = serde_json::from_reader(BufReader::new(output))?;
+        let mut inheritance =
+            Inheritance::of(&source, purpose).map_err(|error| anyhow::anyhow!(Reason::ConfigInvalid.tag(error)))?;
+        inheritance.is_latest = self.is_latest();
+        Ok(Some((source, inheritance)))
+    }
+
+    fn restore(&self, plan: &Plan, inheritance: &Inheritance, lock: Option<&File>) -> anyhow::Result<()> {
+        let staging = Staging::of(plan)?;
+        // The replay needs the cluster's parameters too, such as its libraries.
+        file::write_private(&staging.path("server-settings.yaml"), serde_json::to_vec(&inheritance.all_parameters())?)?;
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["restore", "--rebuilds", "--config"]).arg(staging.path("regent.yaml")).args(self.arguments());
+        command.args(self.copy.as_ref().map(|_| "--hold-events")).stdout(std::io::stderr());
+        match lock {
+            // The restore keeps running if this process is killed, so it holds the setup lock too.
+            Some(lock) => command.stdin(lock.try_clone()?),
+            None => command.arg("--dry-run").stdout(Stdio::null()),
+        };
+        execute(&mut command)
+    }
+
+    pub(crate) fn dry_run(&self, plan: &Plan) -> anyhow::Result<()> {
+        plan.rebuild.iter().try_for_each(|inheritance| self.restore(plan, inheritance, None)).context("nothing was changed")
+    }
+
+    /// Restores the data, unless an interrupted command has, and gives the agent the cluster configuration.
+    pub(crate) fn run(&self, plan: &Plan, config: &Config, lock: &File) -> anyhow::Result<()> {
+        let Some(inheritance) = &plan.rebuild else {
+            ensure!(
+                self.store.is_none(),
+                Reason::AlreadyBootstrapped.tag("another `regent init` was interrupted here: repeat that")
+            );
+            return Ok(());
+        };
+        let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
+        if !host::has_entries(data) || with_suffix(data, ".unfinished").exists() {
+            if self.store.is_none() {
+                bail!(Reason::InvalidRequest.tag("a restore was interrupted here: repeat its command, with --store"));
+            }
+            let remedy = "cannot restore. Resolve this or choose another recovery target, and repeat `regent init`";
+            self.restore(plan, inheritance, Some(lock)).context(remedy)?;
+        }
+        save_configuration(inheritance, &config.directory)
+    }
+}
+
+/// Runs another `regent` command. Its progress is passed on, and its error is returned.
+fn execute(command: &mut Command) -> anyhow::Result<()> {
+    let mut child = command.stderr(Stdio::piped()).spawn().context("cannot run `regent`")?;
+    let mut error: Option<String> = None;
+    for line in child.stderr.take().into_iter().flat_map(|stderr| BufReader::new(stderr).lines().map_while(Result::ok)) {
+        match (&mut error, line.strip_prefix("regent: ")) {
+            (Some(error), _) => *error += &format!("\n{line}"),
+            (None, Some(first)) => error = Some(first.to_owned()),
+            (None, None) => eprintln!("{line}"),
+        }
+    }
+    let status = child.wait()?;
+    ensure!(status.success(), error.unwrap_or_else(|| format!("`regent` has ended with {status}")));
+    Ok(())
+}
+
+/// The agent proposes this as the cluster's configuration. systemd gives it the directory when it starts.
+fn save_configuration(inheritance: &Inheritance, agent_dir: &Path) -> anyhow::Result<()> {
+    if inheritance.cluster.is_empty() || agent_dir.join(configuration::FILE).exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(agent_dir)?;
+    let mut values = inheritance.cluster.clone();
+    for (_, value) in values.iter_mut().filter(|(key, value)| is_secret(key, value)) {
+        let id = regent_node::random::uuid();
+        configuration::write(&configuration::secret_path(agent_dir, &id), value.as_bytes())?;
+        *value = secret_reference(&id);
+    }
+    let empty = Configuration::default();
+    let changes = empty.diff(values.into_iter().map(|(key, value)| (key, Some(value))).collect());
+    let first = empty.with_changes(changes, "regent init", regent_node::clock::wall_ms());
+    Ok(configuration::write_json(&agent_dir.join(configuration::FILE), &first)?)
+}

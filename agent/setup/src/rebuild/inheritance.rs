@@ -1,0 +1,212 @@
+//! Decides what a new cluster takes from the configuration in the backups. No I/O.
+//!
+//! The server's user can write to the repository, so nothing in it may choose what root runs or which files it writes.
+
+use regent_core::configuration::{MASK, SETTINGS, Values, section};
+use regent_core::server_settings::{self, variable_name};
+use regent_core::{EngineKind, Settings};
+use regent_node::config::policy;
+use regent_node::state::saved_configuration::{
+    APPLICATION_DATABASE, APPLICATION_PASSWORD, APPLICATION_USER, BackupSource, HOST, PORT, SavedConfiguration,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::plan::{File, Readers};
+use crate::{CLIENT_MAPS, CLIENT_RULES, ETC, config_text};
+
+/// With these keys, a copy would archive or notify in its source's place, or let in the same people.
+const SOURCES_OWN: [&str; 4] = ["backup.", "notifications.", "tokens.", "parameters.archive_"];
+
+pub(super) enum Purpose {
+    /// The repository's URL, and the contents of its files.
+    Replace {
+        store: String,
+        options: Option<String>,
+        key: Option<String>,
+    },
+    Copy,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Inheritance {
+    /// The cluster configuration, with its secrets.
+    pub(super) cluster: Values,
+    /// What goes into this host's files, without [`HOST`].
+    host: Values,
+    settings: Value,
+    /// The keys that do not come back.
+    missing: Vec<String>,
+    has_configuration: bool,
+    is_copy: bool,
+    pub(super) is_latest: bool,
+}
+
+fn parameters(values: &Values) -> impl Iterator<Item = (&str, &String)> {
+    values.iter().filter_map(|(key, value)| Some((key.strip_prefix("parameters.")?, value)))
+}
+
+impl Inheritance {
+    pub(super) fn of(source: &BackupSource, purpose: Purpose) -> Result<Self, String> {
+        let (saved, is_copy) = (source.configuration.clone().unwrap_or_default(), matches!(purpose, Purpose::Copy));
+        let settings = Settings::initial_document(&saved.values)?;
+        let mut new = Self { settings, has_configuration: source.configuration.is_some(), is_copy, ..Self::default() };
+        if source.configuration.is_none() {
+            source
+                .parameters
+                .iter()
+                .for_each(|(name, value)| new.take(source.engine, &format!("{HOST}parameters.{name}"), value));
+        }
+        // The cluster's values come last, and win.
+        let (host, cluster): (Vec<_>, Vec<_>) = saved.values.iter().partition(|(key, _)| key.starts_with(HOST));
+        host.into_iter().chain(cluster).for_each(|(key, value)| new.take(source.engine, key, value));
+        // A target cannot do without its URL.
+        let has_url = |key: &str| key.rsplit_once('.').is_some_and(|(target, _)| !new.missing.contains(&format!("{target}.url")));
+        new.cluster.retain(|key, _| section(key) != "notifications" || has_url(key));
+        if let Purpose::Replace { store, options, key } = purpose {
+            policy::check(source.engine, "backup.store", &store)?;
+            let repository = [("store", Some(store)), ("options", options), ("key", key.map(|key| backup_key(key, &saved)))];
+            new.cluster.extend(repository.into_iter().filter_map(|(name, value)| Some((format!("backup.{name}"), value?))));
+        }
+        Ok(new)
+    }
+
+    fn take(&mut self, engine: EngineKind, key: &str, value: &str) {
+        let name = key.strip_prefix(HOST).unwrap_or(key);
+        if section(key) == SETTINGS || (self.is_copy && SOURCES_OWN.iter().any(|prefix| name.starts_with(prefix))) {
+            return;
+        }
+        // A host's backup settings join the repository, which is part of the cluster configuration from now on.
+        let is_for_host = name != key && section(name) != "backup";
+        let is_valid = match name.split_once('.') {
+            _ if value == MASK => false,
+            _ if !is_for_host => policy::check(engine, name, value).is_ok(),
+            Some(("parameters", parameter)) => {
+                server_settings::check(engine, parameter).is_ok() && !policy::is_per_host(parameter)
+            }
+            _ => true,
+        };
+        match (is_valid, is_for_host) {
+            (false, _) => self.missing.push(name.to_owned()),
+            (true, true) => _ = self.host.insert(name.to_owned(), value.to_owned()),
+            (true, false) => _ = self.cluster.insert(name.to_owned(), value.to_owned()),
+        }
+    }
+
+    pub(crate) fn port(&self) -> Option<u16> {
+        self.host.get(PORT)?.parse().ok()
+    }
+
+    /// The user, database and password.
+    fn application(&self) -> Option<[&str; 3]> {
+        let value = |key| self.host.get(key).map(String::as_str);
+        Some([value(APPLICATION_USER)?, value(APPLICATION_DATABASE)?, value(APPLICATION_PASSWORD)?])
+    }
+
+    /// The last lines of the `database` section, and the `settings` section.
+    pub(crate) fn config_lines(&self) -> String {
+        let accounts = config_text::accounts(self.application().map(|[user, database, _]| (user, database)));
+        let rules = if self.host.contains_key("client_rules") { config_text::client_rules() } else { String::new() };
+        format!("{accounts}{rules}settings: {}\n", self.settings)
+    }
+
+    /// All files that [`Self::config_lines`] names but the superuser's password, and the parameters.
+    pub(crate) fn files(&self) -> Vec<File> {
+        let settings: String = parameters(&self.host).map(|(name, value)| format!("{name}: {}\n", json!(value))).collect();
+        let rules = self.host.get("client_rules");
+        let files = [
+            (format!("{ETC}/server-settings.yaml"), Some(if settings.is_empty() { "{}\n".to_owned() } else { settings })),
+            (format!("{ETC}/app"), self.application().map(|[.., password]| format!("{password}\n"))),
+            (CLIENT_RULES.to_owned(), rules.cloned()),
+            (CLIENT_MAPS.to_owned(), rules.map(|_| self.host.get("client_maps").cloned().unwrap_or_default())),
+        ];
+        files.into_iter().filter_map(|(path, text)| Some(File::new(path, Readers::AgentAndArchiver, text?))).collect()
+    }
+
+    pub(super) fn all_parameters(&self) -> Values {
+        let is_overridden = |name: &str| parameters(&self.cluster).any(|(other, _)| variable_name(other) == variable_name(name));
+        let own = parameters(&self.host).filter(|(name, _)| !is_overridden(name));
+        own.chain(parameters(&self.cluster)).map(|(name, value)| (name.to_owned(), value.clone())).collect()
+    }
+
+    pub(crate) fn steps(&self) -> Vec<String> {
+        let what = if self.has_configuration { "the data and the cluster configuration" } else { "the data" };
+        [format!("Restore {what} from the backups.")].into_iter().chain(self.missing_note()).collect()
+    }
+
+    fn missing_note(&self) -> Option<String> {
+        (!self.missing.is_empty()).then(|| format!("Not restored: {}.", self.missing.join(", ").escape_debug()))
+    }
+
+    /// What the operator must know or do afterwards.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        let tokens: Vec<&str> = self.cluster.keys().filter_map(|key| key.strip_prefix("tokens.")).collect();
+        let notes = [
+            (self.is_copy, "This copy takes no backups, sends no notifications and runs no scheduled events.".to_owned()),
+            (!self.has_configuration, "The backups have no configuration: set it again with `regentctl config`.".to_owned()),
+            (!tokens.is_empty(), format!("These API tokens stay valid: {}.", tokens.join(", "))),
+            (!self.is_latest, "The accounts are as at the recovery target: repeat later changes to them.".to_owned()),
+            (true, format!("The CA, the shared token and the superuser's password are new, and are in {ETC}.")),
+        ];
+        notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note).chain(self.missing_note()).collect()
+    }
+}
+
+/// The new members encrypt to the same keys as the lost ones, and get the `given` secret key only if those had one.
+fn backup_key(given: String, saved: &SavedConfiguration) -> String {
+    let own = (saved.has_secret_key || saved.recipients.is_empty()).then_some(given);
+    let others = saved.recipients.iter().filter(|key| own.as_ref().is_none_or(|own| !own.contains(*key))).cloned();
+    own.clone().into_iter().chain(others).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn inherit(values: Value, purpose: Purpose) -> Inheritance {
+        let source =
+            json!({ "engine": "mysql", "server_version": "8.4.3", "parameters": {}, "configuration": { "values": values } });
+        Inheritance::of(&serde_json::from_value(source).unwrap(), purpose).unwrap()
+    }
+
+    fn replace() -> Purpose {
+        Purpose::Replace { store: "s3://backups".to_owned(), options: None, key: None }
+    }
+
+    #[test]
+    fn copy_gets_nothing_that_reaches_out_for_its_source() {
+        let values = json!({
+            "backup.at": "02:00", "host.backup.at": "03:00", "notifications.chat.url": "https://chat", "parameters.back_log": "9",
+            "tokens.ci": format!("admin {}", "0".repeat(64)), "settings.durability": "strict",
+            "host.parameters.archive_command": "upload %p",
+        });
+        let copy = inherit(values.clone(), Purpose::Copy);
+        assert_eq!(
+            (json!(copy.cluster), copy.settings),
+            (json!({ "parameters.back_log": "9" }), json!({ "durability": "strict" }))
+        );
+        let cluster = inherit(values, replace()).cluster;
+        assert_eq!((&*cluster["backup.at"], cluster.contains_key("tokens.ci")), ("02:00", true));
+    }
+
+    #[test]
+    fn lost_secrets_and_paths_on_the_host_are_named_and_left_out() {
+        let values = json!({
+            "backup.key_file": "/etc/shadow", "host.parameters.ssl_key": "/etc/key", "host.parameters.lower_case_table_names": "1",
+            "host.virtual_ip": MASK, "notifications.chat.format": "slack", "notifications.chat.url": MASK,
+        });
+        let new = inherit(values, replace());
+        assert_eq!(new.missing, ["parameters.ssl_key", "virtual_ip", "backup.key_file", "notifications.chat.url"]);
+        assert_eq!(json!(new.cluster), json!({ "backup.store": "s3://backups" }));
+        assert_eq!(json!(new.all_parameters()), json!({ "lower_case_table_names": "1" }));
+    }
+
+    #[test]
+    fn members_that_could_not_decrypt_do_not_get_the_secret_key() {
+        let key = |has_secret_key: bool| {
+            let saved = json!({ "recipients": ["age1one", "age1two"], "has_secret_key": has_secret_key });
+            backup_key("# public key: age1one\nSECRET".to_owned(), &serde_json::from_value(saved).unwrap())
+        };
+        assert_eq!([key(false), key(true)], ["age1one\nage1two", "# public key: age1one\nSECRET\nage1two"]);
+    }
+}
