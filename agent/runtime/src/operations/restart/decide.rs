@@ -144,6 +144,11 @@ fn awaits_sync(state: &ClusterState, member: MemberId) -> bool {
 fn watch_member(state: &ClusterState, step: &MemberRestart, status: Option<&Status>, waited: Duration) -> Decision {
     let (restart, name) = (&state.operations.restart, name(state, step.member));
     let problem = match status {
+        _ if !state.members.contains_key(&step.member) => {
+            let mut next = with_line(restart, format!("{name} was removed"));
+            next.current = None;
+            return Decision::Record(next);
+        }
         Some(status)
             if status.run_id == step.run_id && status.ready && state.switchover.is_none() && waited > SWITCHOVER_TIMEOUT =>
         {

@@ -121,6 +121,18 @@ fn only_a_failure_of_the_first_member_restores_the_previous_values() {
 }
 
 #[test]
+fn member_that_is_removed_during_its_turn_is_not_waited_for() {
+    let mut state = ClusterState::default();
+    state.operations.restart.running = true;
+    state.operations.restart = begin_member(&state, MemberId(2), &Status::default(), false);
+    let decision = Progress::default().decide(&state, &Statuses::new(), Duration::ZERO);
+    assert!(
+        matches!(decision, Decision::Record(RollingRestart { running: true, current: None, error: None, .. })),
+        "{decision:?}"
+    );
+}
+
+#[test]
 fn member_that_rejects_clients_is_not_back() {
     assert_eq!(steps(3, &Status::default(), |id, status| status.rejects_clients = id.0 == 1), "m2 m3 switchover m1 failed");
 }
