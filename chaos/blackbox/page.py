@@ -107,6 +107,6 @@ class Page:
                 block.executed = True
         return output
 
-    def assert_all_executed(self) -> None:
-        skipped = [block.heading for block in self.blocks if not block.executed]
+    def assert_all_executed(self, *except_headings: str) -> None:
+        skipped = [block.heading for block in self.blocks if not block.executed and block.heading not in except_headings]
         assert not skipped, f"marked but never executed: {skipped}"

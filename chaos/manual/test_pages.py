@@ -134,7 +134,8 @@ def test_pitr(before_damage: dict[str, str]) -> None:
     wait_for_members()
     page.paste("Confirm or roll back")
     assert orders() == [*ORDERS, 1001]
-    page.assert_all_executed()
+    # test_drills.py has a spare host for it.
+    page.assert_all_executed("Restore into a new cluster")
 
 
 def test_major_upgrade(backups: None) -> None:
