@@ -51,10 +51,12 @@ impl RestorePlan {
         if !store.can_restore() {
             history.check_key(&recovery_plan).await?;
         }
-        let describe = |record: &HistoryRecord| format!("{} (since {})", record.id, record.at);
-        let earlier = rivals.iter().map(describe).reduce(|list, next| format!("{list}, {next}"));
+        let earlier = rivals.iter().map(search::describe_history).reduce(|list, next| format!("{list}, {next}"));
         let choice = earlier.map(|earlier| {
-            format!("the newest cluster of this name, {}, was not restored from the earlier {earlier}", describe(&record))
+            format!(
+                "the newest cluster of this name, {}, was not restored from the earlier {earlier}",
+                search::describe_history(&record)
+            )
         });
         Ok(Self {
             choice,

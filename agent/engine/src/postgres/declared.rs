@@ -41,10 +41,16 @@ pub(super) async fn list_accounts(session: &mut SessionGuard<'_>) -> Result<Acco
 
 /// Locks both logins of a user.
 pub(super) async fn lock_logins(session: &mut SessionGuard<'_>, name: &str) -> Result<(), EngineError> {
-    for row in session.rows(&format!("SELECT rolname FROM pg_authid r WHERE {}", is_login_of(name))).await? {
-        session.run(&format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", identifier(row.text("rolname")))).await?;
+    for role in logins(session, name).await? {
+        session.run(&format!("ALTER ROLE {role} NOLOGIN PASSWORD NULL")).await?;
     }
     Ok(())
+}
+
+/// The quoted names of a user's logins.
+async fn logins(session: &mut SessionGuard<'_>, name: &str) -> Result<Vec<String>, EngineError> {
+    let rows = session.rows(&format!("SELECT rolname FROM pg_authid r WHERE {}", is_login_of(name))).await?;
+    Ok(rows.iter().map(|row| identifier(row.text("rolname"))).collect())
 }
 
 /// A condition on `pg_authid r` for a role and the second login that a password rotation gives it.
@@ -93,9 +99,13 @@ fn privilege_sql(role: &str, privilege: Privilege, is_granted: bool) -> String {
 }
 
 impl PostgresCatalog {
+    async fn session(&self) -> Result<SessionGuard<'_>, EngineError> {
+        self.0.lock(Call::new(ACTION, STATEMENT_TIMEOUT)).await
+    }
+
     /// Several statements form one transaction.
     async fn rows(&self, sql: &str) -> Result<Vec<Row>, EngineError> {
-        self.0.lock(Call::new(ACTION, STATEMENT_TIMEOUT)).await?.rows(sql).await
+        self.session().await?.rows(sql).await
     }
 
     async fn run(&self, sql: &str) -> Result<(), EngineError> {
@@ -104,12 +114,6 @@ impl PostgresCatalog {
 
     fn in_database(&self, name: &str) -> Self {
         Self(PersistentConnection::new(self.0.target().clone().in_database(name)))
-    }
-
-    /// The quoted names of a user's logins.
-    async fn logins(&self, name: &str) -> Result<Vec<String>, EngineError> {
-        let rows = self.rows(&format!("SELECT rolname FROM pg_authid r WHERE {}", is_login_of(name))).await?;
-        Ok(rows.iter().map(|row| identifier(row.text("rolname"))).collect())
     }
 }
 
@@ -163,7 +167,8 @@ impl Catalog for PostgresCatalog {
             }
         }
         let mut sql = String::new();
-        for role in self.logins(&user.name).await? {
+        let roles = logins(&mut self.session().await?, &user.name).await?;
+        for role in roles {
             sql.extend(revoke.privileges.iter().map(|privilege| privilege_sql(&role, *privilege, false)));
             sql.extend(grant.privileges.iter().map(|privilege| privilege_sql(&role, *privilege, true)));
             sql += &format!("ALTER ROLE {role} LOGIN;");
@@ -172,7 +177,7 @@ impl Catalog for PostgresCatalog {
     }
 
     async fn lock_user(&self, name: &str) -> Result<(), EngineError> {
-        lock_logins(&mut self.0.lock(Call::new(ACTION, STATEMENT_TIMEOUT)).await?, name).await?;
+        lock_logins(&mut self.session().await?, name).await?;
         let sessions = "pg_stat_activity JOIN pg_authid r ON r.oid = usesysid";
         self.run(&format!("SELECT pg_terminate_backend(pid) FROM {sessions} WHERE {}", is_login_of(name))).await
     }

@@ -11,6 +11,7 @@ use regent_core::configuration::{Change, Configuration, MASK, Values, secret_id,
 use regent_core::operation::Kind;
 use regent_core::{Reason, declared};
 use regent_engine::traits::Administration;
+use regent_node::config::policy;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
@@ -21,7 +22,6 @@ use super::{change, drift, peer, requests, restart, settings, status};
 use crate::power_fencing::api as fencing;
 use crate::security::user_accounts;
 use crate::shared::Shared;
-use regent_node::config::policy;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests run on the thread that renews the lease, so only a few run at once.

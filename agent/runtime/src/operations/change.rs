@@ -9,6 +9,7 @@ use regent_api::{ActError, Backend};
 use regent_core::configuration::{Change, Configuration, MASK, Patch, is_secret, secret_id, secret_reference, section};
 use regent_core::state::OperationsUpdate;
 use regent_core::{EngineKind, MemberId, Reason, Settings};
+use regent_node::config::policy;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -18,7 +19,6 @@ use super::secrets::{self, Secrets};
 use super::validate::Verdict;
 use super::{reconcile, settings, status};
 use crate::shared::Shared;
-use regent_node::config::policy;
 
 const VALIDATE_TIMEOUT: Duration = Duration::from_secs(35);
 /// Every change sends the whole configuration through Raft.

@@ -237,6 +237,10 @@ fn list_others(others: &[&HistoryRecord]) -> String {
     if others.is_empty() {
         return String::new();
     }
-    let names = others.iter().rev().take(MAX_LISTED_HISTORIES).map(|record| format!("{} (since {})", record.id, record.at));
+    let names = others.iter().rev().take(MAX_LISTED_HISTORIES).map(|record| describe_history(record));
     format!("; other backup histories have this name, select one with --backup-history: {}", names.collect::<Vec<_>>().join(", "))
+}
+
+pub(super) fn describe_history(record: &HistoryRecord) -> String {
+    format!("{} (since {})", record.id, record.at)
 }
