@@ -116,6 +116,10 @@ impl Shipper {
             if has_unique_positions(record, primary) {
                 return Ok(Some((record.reign, number)));
             }
+            if matches!(primary.held, Position::Postgres(_)) {
+                tracing::warn!(epoch = %record.reign.epoch, "A timeline may have been reused: a new base backup is needed");
+                return Ok(None);
+            }
             return self.last_common_piece(record.reign, number).await;
         }
         Ok(None)
@@ -150,12 +154,14 @@ pub(super) fn may_be_retry(piece: &Piece, existing: &Piece) -> bool {
 
 /// Whether the positions archived in the epoch `old` are certain to denote the same transactions on the current primary.
 fn has_unique_positions(old: &EpochStart, primary: &PrimaryInfo) -> bool {
-    if old.reign.generation != primary.reign.generation {
-        return false;
-    }
-    // On PostgreSQL, each epoch has its own timeline.
+    let is_same_generation = old.reign.generation == primary.reign.generation;
+    // On PostgreSQL, each epoch has its own timeline. Only a recovery from quorum loss can use an epoch's number again.
     if matches!(primary.held, Position::Postgres(_)) {
-        return true;
+        let had_other_primary = primary.appointed.get(&old.reign.epoch).is_some_and(|member| *member != old.member);
+        return is_same_generation || old.reign.epoch < primary.reign.epoch && !had_other_primary;
+    }
+    if !is_same_generation {
+        return false;
     }
     let between = old.reign.epoch.0 + 1..primary.reign.epoch.0;
     let had_other_primary = |epoch: u64| primary.appointed.get(&Epoch(epoch)).is_some_and(|member| *member != old.member);
