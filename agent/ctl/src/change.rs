@@ -27,6 +27,7 @@ const CUTOVER: (&str, &str) = ("cutover", "/switchover?take_over");
 const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 /// The reply to a switchover also waits for the proxies.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(62);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 const SWITCHOVER: &str = "switchover";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -247,12 +248,28 @@ pub(crate) async fn recover(client: &Client, member: &str, dry_run: bool, yes: b
     }
     let body = json!(Recover { member: survivor.to_string(), lost, dry_run });
     let value = client.send_change(Method::POST, "/recover", &body).await?;
-    let next = "if it was not the primary, run 'regentctl failover --allow-data-loss'. Then start the others with empty directories \
-         to rejoin them";
+    let next = match view.primary == Some(survivor) {
+        true => "It was the primary, and resumes",
+        false => "Promote it with 'regentctl failover --allow-data-loss'",
+    };
     crate::print(output, &value, || match value["message"].as_str() {
         Some(plan) => plan.to_owned(),
-        None => format!("{member} restarts as the only member; see 'regentctl list'; {next}"),
-    })
+        None => format!("{member} restarts as the only member. {next}. Then add new members."),
+    })?;
+    // In a pod, the agent's restart would kill this process.
+    if !dry_run && std::env::var_os(regent_core::pod_env::CLUSTER).is_none() {
+        wait_for_generation(client, view.generation + 1).await;
+    }
+    Ok(())
+}
+
+/// The next command of a recovery needs the restarted agent. If that is late, that command reports it.
+async fn wait_for_generation(client: &Client, generation: u64) {
+    let has_restarted = |view: ClusterView| view.generation >= generation && view.leader.is_some();
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    while Instant::now() < deadline && !client.cluster().await.is_ok_and(has_restarted) {
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Confirms and requests a promotion, and waits for its result. `action` names the operation in messages.

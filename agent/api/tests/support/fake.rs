@@ -213,7 +213,8 @@ impl Backend for FakeAgent {
             Action::Failover { to, .. } => self.promote(to.unwrap_or(MemberId(2)), PromotionReason::Forced),
             Action::Pause(paused) => self.with_state(|state| state.cluster.paused = paused),
             Action::SetSettings(settings) => self.with_state(|state| state.settings = settings),
-            Action::Reinit { .. } | Action::Recover { .. } | Action::Restore { .. } | Action::Verify { .. } => {}
+            Action::Recover { .. } => self.with_state(|state| state.cluster.generation += 1),
+            Action::Reinit { .. } | Action::Restore { .. } | Action::Verify { .. } => {}
             Action::HandOver { .. } | Action::TakeBack { .. } | Action::Cut(_) => {}
             Action::Remove { dry_run: true, member, .. } => {
                 return Ok(json!({ "message": format!("{member} would be removed") }));

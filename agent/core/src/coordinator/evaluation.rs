@@ -87,6 +87,9 @@ impl Coordinator {
         if may_return || replacement.answers.keys().any(|id| replacement.is_applying(*id)) {
             return String::new();
         }
+        if !self.state.members.contains_key(&former) {
+            return format!(". {former} was declared lost, so run: regentctl failover --allow-data-loss");
+        }
         format!(". Starting {former} loses nothing. Only if its data are permanently lost: regentctl failover --allow-data-loss")
     }
 
