@@ -52,6 +52,7 @@ fn parse(text: &str) -> Result<Value, String> {
         let text = error.to_string();
         let line = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
         let cause = line.split(", set DuplicateKeyPolicy").next().unwrap_or(line);
+        let cause = cause.replace("cannot deserialize null into string; use Option<String>", "a key has no value");
         format!("{cause}. Write YAML such as `parameters: {{work_mem: 16MB, search_path: 'app, public'}}`")
     };
     let Document { parameters, client_rules, client_maps, backup, notifications, switchover, warming, settings } =

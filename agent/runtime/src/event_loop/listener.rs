@@ -51,9 +51,13 @@ pub(crate) fn connect(
     let (link, mut events) = SupervisorLink::connect(&socket);
     let (reporter, mut progress) = (Arc::clone(shared), link.progress_of_jobs());
     crate::task::spawn(async move {
+        let mut logged = None;
         while progress.changed().await.is_ok() {
             let update = progress.borrow_and_update().clone();
-            tracing::info!(percent = update.share * 100.0, what = update.what, "Copying");
+            let percent = (update.share * 100.0).floor();
+            if logged.replace(percent) != Some(percent) {
+                tracing::info!(percent, what = update.what, "Copying");
+            }
             reporter.send(Event::RecloneProgress(update.share)).await;
         }
     });
