@@ -10,10 +10,10 @@ mod reload;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use regent_core::Reason;
 use regent_dataops::migrate::{adopt, online};
-use regent_dataops::{archiver, backup, dispose, dump, journal, repository, restore, upgrade};
+use regent_dataops::{archiver, backup, changes, dispose, dump, journal, repository, restore, upgrade};
 use regent_node::logs::LogFormat;
 use regent_node::pod::{existing_data, install, old_binaries, ownership};
 use regent_node::server::temporary;
@@ -24,7 +24,17 @@ use crate::children::Children;
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
 
-/// Run MySQL, MariaDB or PostgreSQL with automatic failover.
+/// The commands in `--help`, by task.
+const GROUPS: [(&str, &str); 6] = [
+    ("Set up this host", "init join setup-proxy replace-ca certs check reload"),
+    ("Migrate and upgrade", "adopt migrate upgrade versions"),
+    ("Use the backups, also without a running cluster", "restore changes dump verify-backup repository journal dispose backup"),
+    ("Run without the packages' units", "run proxy"),
+    ("Other", "completion"),
+    ("Internal, started by systemd or in a pod", "agent supervise archive virtual-ip install carry restart"),
+];
+
+/// Run MySQL, MariaDB or PostgreSQL with automatic failover. `regentctl` operates and restores a running cluster.
 #[derive(Parser)]
 #[command(version = VERSION, long_about = None)]
 struct Cli {
@@ -75,8 +85,8 @@ enum Command {
     /// An invalid configuration is refused, and the running agent continues. The command returns when the new agent is ready.
     /// Clients of this member's router must reconnect. `systemctl reload regent-agent` runs this command.
     #[command(after_help = "Examples:
-  regent reload --config /etc/regent/regent.yaml --dry-run
-  regent reload --config /etc/regent/regent.yaml")]
+  regent reload --dry-run
+  regent reload")]
     Reload(reload::Args),
     /// Run the supervisor, which starts and stops the database server.
     #[command(after_help = "Examples:
@@ -106,13 +116,15 @@ enum Command {
     Backup(backup::Args),
     /// Restore the newest backup into a temporary copy, test it, and record the result. Runs on any machine with the server binaries.
     VerifyBackup(restore::verify::Args),
+    /// Find large deletes, updates and DDL in the archived WAL or binlog. `regentctl changes` does this for a running cluster.
+    Changes(changes::Args),
     /// Take, list or export logical dumps in the backup repository.
     Dump(dump::Args),
     /// Scrub the backup repository, list its backup histories, or resolve a fork.
     Repository(repository::Args),
     /// Print the event journal that is archived in the backup repository, as JSON lines.
     #[command(after_help = "Examples:
-  regent journal --config regent.yaml > journal.jsonl
+  regent journal > journal.jsonl
   regent journal --store s3://backups/regent --store-options s3 --cluster shop > journal.jsonl
   regentctl report --archive journal.jsonl")]
     Journal(journal::Args),
@@ -121,7 +133,7 @@ enum Command {
   regent dispose --store s3://backups/regent --store-options s3 --cluster shop --older-than 90d --dry-run
   regent dispose --store file:///mnt/backups --cluster shop --older-than 90d --json")]
     Dispose(dispose::Args),
-    /// Bootstrap a cluster from a backup, restored to a point in time (PITR).
+    /// Restore a stopped or new cluster to a point in time (PITR), or run a drill. For a running one, use `regentctl restore`.
     Restore(restore::Args),
     /// Print what a backup repository has for a new cluster, including its secrets. `regent init` runs this command.
     #[command(hide = true)]
@@ -277,7 +289,9 @@ impl Command {
             Self::Archive(_) | Self::Backup(_) | Self::Dump(_) | Self::Repository(_) | Self::Journal(_) | Self::Dispose(_) => {
                 Reason::BackupFailed
             }
-            Self::Restore(_) | Self::BackupSource(_) | Self::VerifyBackup(_) | Self::Volume(_) => Reason::RestoreFailed,
+            Self::Restore(_) | Self::Changes(_) | Self::BackupSource(_) | Self::VerifyBackup(_) | Self::Volume(_) => {
+                Reason::RestoreFailed
+            }
             Self::Adopt(_) | Self::Migrate(_) => Reason::MigrationFailed,
             Self::Init(_)
             | Self::Join(_)
@@ -294,6 +308,13 @@ impl Command {
     }
 }
 
+fn grouped_command() -> clap::Command {
+    let command = Cli::command();
+    let about = |name: &str| Some(command.find_subcommand(name)?.get_about()?.to_string());
+    let template = regent_sys::help::grouped_template(&GROUPS, about);
+    command.help_template(template)
+}
+
 fn main() -> ExitCode {
     regent_sys::build::abort_on_panic();
     regent_sys::build::set_commit(env!("BUILD_COMMIT"));
@@ -302,7 +323,7 @@ fn main() -> ExitCode {
     {
         return code;
     }
-    let command = match Cli::try_parse() {
+    let command = match grouped_command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli.command,
         Err(error) if error.use_stderr() => {
             let _printed = error.print();
@@ -341,6 +362,7 @@ fn main() -> ExitCode {
         Command::Certs(args) => create_certs(&args),
         Command::Check { config, service } => check::run(&config, service.as_deref()),
         Command::Backup(args) => backup::run(&args),
+        Command::Changes(args) => changes::run(&args),
         Command::Dump(args) => dump::run(&args),
         Command::Repository(args) => repository::run(&args),
         Command::VerifyBackup(args) => restore::verify::run(&args),
@@ -491,6 +513,16 @@ fn parse_member(text: &str) -> Result<(u64, String), String> {
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory as _;
+
+    #[test]
+    fn help_lists_every_command_once() {
+        let command = super::Cli::command();
+        let mut all: Vec<_> = command.get_subcommands().filter(|each| !each.is_hide_set()).map(clap::Command::get_name).collect();
+        let mut listed: Vec<_> = super::GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
+        all.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, all);
+    }
 
     #[test]
     fn argument_struct_docs_do_not_override_subcommand_help() {

@@ -69,6 +69,7 @@ pub(crate) fn add_parameters(request: &mut Request, path: &str, body: &[u8]) {
             let names = |list: &str| body[list].as_array().into_iter().flatten().map(|each| &each["name"]).collect::<Vec<_>>();
             format!("removals {}, users {}, databases {}", body["removals"], json!(names("users")), json!(names("databases")))
         }
+        ("/task", Ok(body)) => json!({ "command": body["command"], "options": body["options"] }).to_string(),
         ("/sql", _) => String::new(),
         ("/log-level", _) => String::from_utf8_lossy(body).into_owned(),
         (_, Ok(body)) if body != json!({}) => body.to_string(),

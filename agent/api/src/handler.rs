@@ -117,6 +117,7 @@ impl Handler {
             | "/skip-transaction"
             | "/objects"
             | "/sql"
+            | "/task"
             | "/notifications/test" => ("POST", &[Method::POST]),
             path if proxy::PATHS.contains(&path) => ("POST", &[Method::POST]),
             path if path == "/whoami" || Topic::from_path(path, &query).is_some() => ("GET", &[Method::GET]),

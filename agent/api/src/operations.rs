@@ -17,7 +17,8 @@ use tokio::sync::Semaphore;
 use crate::ActError;
 use crate::body::{Reply, reply};
 
-pub(crate) const PATHS: [&str; 12] = [
+pub(crate) const PATHS: [&str; 13] = [
+    regent_core::task::PATH,
     "/operations",
     "/configuration",
     "/objects",
@@ -46,16 +47,22 @@ pub trait Operations: std::fmt::Debug + Send + Sync {
     /// Connects to the server's Unix socket for `POST /sql`. The client then logs in by itself.
     async fn open_sql(&self, body: Value) -> Result<UnixStream, ActError>;
 
+    /// Starts the command of `POST /task`. The stream has its output.
+    async fn open_task(&self, _body: Value) -> Result<UnixStream, ActError> {
+        Err(ActError::Invalid("this agent runs no tasks".to_owned()))
+    }
+
     /// The named tokens in the cluster configuration.
     fn tokens(&self) -> Vec<NamedToken>;
 }
 
-/// Turns the HTTP connection into a byte stream to the database server.
+/// Turns the HTTP connection into a byte stream to the database server, or to a task.
 pub(crate) async fn open_tunnel(operations: &Arc<dyn Operations>, head: &Parts, body: Value) -> Result<Reply, ActError> {
+    let protocol = if head.uri.path().starts_with(regent_core::task::PATH) { "task" } else { "sql" };
     let upgrade = head.extensions.get::<OnUpgrade>().cloned();
-    let upgrade = upgrade.ok_or_else(|| ActError::Invalid("this request needs the header `Upgrade: sql`".to_owned()))?;
+    let upgrade = upgrade.ok_or_else(|| ActError::Invalid(format!("this request needs the header `Upgrade: {protocol}`")))?;
     let permit = TUNNELS.try_acquire().map_err(|_| ActError::NotReady("too many SQL sessions are open".to_owned()))?;
-    let mut server = operations.open_sql(body).await?;
+    let mut server = if protocol == "task" { operations.open_task(body).await? } else { operations.open_sql(body).await? };
     tokio::spawn(async move {
         if let Ok(client) = upgrade.await {
             let _closed = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut server).await;
@@ -63,6 +70,8 @@ pub(crate) async fn open_tunnel(operations: &Arc<dyn Operations>, head: &Parts, 
         drop(permit);
     });
     let mut reply = reply(StatusCode::SWITCHING_PROTOCOLS, "application/octet-stream", "");
-    reply.headers_mut().extend([(CONNECTION, HeaderValue::from_static("upgrade")), (UPGRADE, HeaderValue::from_static("sql"))]);
+    reply
+        .headers_mut()
+        .extend([(CONNECTION, HeaderValue::from_static("upgrade")), (UPGRADE, HeaderValue::from_static(protocol))]);
     Ok(reply)
 }

@@ -22,6 +22,8 @@ use regent_core::EngineKind;
 use regent_core::position::Position;
 use regent_logformat::binlog::{HEADER, Header, MAGIC};
 
+#[cfg(test)]
+pub(crate) use events::tests as fixtures;
 use events::{add_gtid_list, ends_txn, mariadb_gtid, previous_gtids, tagged_gtid, uint_at, untagged_gtid};
 pub(crate) use gtid::Gtid;
 use gtid::merge;
@@ -36,24 +38,26 @@ static CRC: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC);
 const MAX_END_QUERY_LEN: usize = 1024;
 
 /// Binlog event type codes.
-mod kind {
-    pub(super) const QUERY: u8 = 2;
-    pub(super) const STOP: u8 = 3;
-    pub(super) const ROTATE: u8 = 4;
-    pub(super) const FORMAT: u8 = regent_logformat::binlog::FORMAT;
-    pub(super) const XID: u8 = 16;
-    pub(super) const LOAD: u8 = 18;
-    pub(super) const INCIDENT: u8 = 26;
-    pub(super) const GTID: u8 = 33;
-    pub(super) const ANONYMOUS: u8 = 34;
-    pub(super) const PREVIOUS_GTIDS: u8 = 35;
-    pub(super) const XA_PREPARE: u8 = 38;
-    pub(super) const TAGGED_GTID: u8 = 42;
-    pub(super) const MARIADB_CHECKPOINT: u8 = 161;
-    pub(super) const MARIADB_GTID: u8 = 162;
-    pub(super) const MARIADB_GTID_LIST: u8 = 163;
-    pub(super) const MARIADB_ENCRYPTION: u8 = 164;
-    pub(super) const MARIADB_QUERY_COMPRESSED: u8 = 165;
+pub(crate) mod kind {
+    pub(crate) const QUERY: u8 = 2;
+    pub(crate) const STOP: u8 = 3;
+    pub(crate) const ROTATE: u8 = 4;
+    pub(crate) const FORMAT: u8 = regent_logformat::binlog::FORMAT;
+    pub(crate) const XID: u8 = 16;
+    pub(crate) const LOAD: u8 = 18;
+    pub(crate) const TABLE_MAP: u8 = 19;
+    pub(crate) const INCIDENT: u8 = 26;
+    pub(crate) const GTID: u8 = 33;
+    pub(crate) const ANONYMOUS: u8 = 34;
+    pub(crate) const PREVIOUS_GTIDS: u8 = 35;
+    pub(crate) const XA_PREPARE: u8 = 38;
+    pub(crate) const PAYLOAD: u8 = 40;
+    pub(crate) const TAGGED_GTID: u8 = 42;
+    pub(crate) const MARIADB_CHECKPOINT: u8 = 161;
+    pub(crate) const MARIADB_GTID: u8 = 162;
+    pub(crate) const MARIADB_GTID_LIST: u8 = 163;
+    pub(crate) const MARIADB_ENCRYPTION: u8 = 164;
+    pub(crate) const MARIADB_QUERY_COMPRESSED: u8 = 165;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +83,17 @@ pub(crate) enum StopReason {
 pub fn binlog_start(engine: EngineKind, head: &[u8]) -> Option<Position> {
     let mut scanner = Scanner::new(engine, Position::empty(engine));
     scanner.scan(head, &mut |_| false).ok().map(|_| scanner.position)
+}
+
+/// Decodes any kind of GTID event. The offset is left at 0.
+pub(crate) fn txn_start(event: &[u8]) -> Option<TxnStart> {
+    let (gtid, micros) = match *event.get(4)? {
+        kind::GTID => untagged_gtid(event)?,
+        kind::TAGGED_GTID => tagged_gtid(event)?,
+        kind::MARIADB_GTID => (mariadb_gtid(event)?.0, uint_at(event, 0, 4)? * 1_000_000),
+        _ => return None,
+    };
+    Some(TxnStart { gtid, timestamp: Timestamp::from_microsecond(micros.try_into().ok()?).ok()?, offset: 0 })
 }
 
 /// Scans binlog files incrementally. Buffer boundaries do not affect the result.
@@ -224,18 +239,10 @@ impl Scanner {
         let offset = self.offset;
         let damaged = || format!("an event at offset {offset} is damaged");
         match kind {
-            kind::GTID | kind::TAGGED_GTID => {
+            kind::GTID | kind::TAGGED_GTID | kind::MARIADB_GTID => {
                 self.close_txn();
-                let (gtid, micros) =
-                    if kind == kind::GTID { untagged_gtid(event) } else { tagged_gtid(event) }.ok_or_else(damaged)?;
-                let timestamp = i64::try_from(micros).ok().and_then(|micros| Timestamp::from_microsecond(micros).ok());
-                return Ok(Some((TxnStart { gtid, timestamp: timestamp.ok_or_else(damaged)?, offset }, false)));
-            }
-            kind::MARIADB_GTID => {
-                self.close_txn();
-                let (gtid, flags) = mariadb_gtid(event).ok_or_else(damaged)?;
-                let timestamp = Timestamp::from_second(uint_at(event, 0, 4).unwrap_or(0).cast_signed()).map_err(|_| damaged())?;
-                return Ok(Some((TxnStart { gtid, timestamp, offset }, flags & 1 == 1)));
+                let is_standalone = kind == kind::MARIADB_GTID && mariadb_gtid(event).is_some_and(|(_, flags)| flags & 1 == 1);
+                return Ok(Some((TxnStart { offset, ..txn_start(event).ok_or_else(damaged)? }, is_standalone)));
             }
             kind::PREVIOUS_GTIDS => {
                 self.position = merge(&self.position, &Position::Mysql(previous_gtids(event).ok_or_else(damaged)?))

@@ -1,6 +1,7 @@
 //! Reads and writes one backup history: a cluster's base backups, and its archived WAL or binlog chunks (pieces).
 
 pub(crate) mod base;
+mod changes;
 mod dispose;
 mod drills;
 mod dumps;
@@ -14,6 +15,7 @@ mod log;
 mod outcomes;
 mod outline;
 mod pieces;
+mod relations;
 mod scrub;
 mod summaries;
 mod unreplayable;
@@ -34,6 +36,7 @@ use crate::layout::{BaseId, EpochId, EpochStart, Verified, name};
 use crate::paged::chain::restorable;
 use crate::repository::Repository;
 
+pub use changes::Covered;
 pub use dispose::Disposable;
 pub use dumps::Dumps;
 pub use histories::Predecessor;

@@ -192,6 +192,7 @@ pub(crate) mod name {
     pub(crate) const OUTCOMES: &str = "outcomes";
     /// Among the outcomes, so that the primary's archiver notices a new record.
     pub(crate) const UNREPLAYABLE: &str = "outcomes/unreplayable";
+    pub(crate) const RELATIONS: &str = "relations";
     pub(crate) const FORK: &str = "fork.json";
     pub(crate) const ABANDONED: &str = "abandoned.json";
     pub(crate) const PREDECESSOR: &str = "predecessor.json";

@@ -12,6 +12,7 @@
 //!                               /dumps/base/<time>-<random>/…   a logical dump; same file layout as base/
 //!                               /outcomes/<kind>/<time>.json    the last scrub, and the last failure of each task
 //!                               /outcomes/unreplayable/<transaction>.json   a transaction that a replay has failed on
+//!                               /relations/<time>           PostgreSQL: which table each file belongs to
 //!                               /fork.json, abandoned.json      see [`fork`]
 //!                               /predecessor.json           the cluster that this cluster was restored from
 //!  <url>/<cluster>/journal/<last>-<first>-<member>          entries of a member's journal, as JSON lines
@@ -25,6 +26,7 @@
 mod agent_client;
 mod binlog;
 pub mod catalogue;
+pub mod changes;
 mod checksum;
 mod compat;
 mod damage;
@@ -65,8 +67,8 @@ pub use damage::Damage;
 pub use disposal_log::DisposalLog;
 pub use error::Error;
 pub use history::{
-    BackupHistory, Disposable, Dumps, Failure, Incarnation, Log, Outline, Overview, Predecessor, Progress, ProgressFn, Scrub,
-    Task,
+    BackupHistory, Covered, Disposable, Dumps, Failure, Incarnation, Log, Outline, Overview, Predecessor, Progress, ProgressFn,
+    Scrub, Task,
 };
 pub use journal::JournalArchive;
 pub use layout::{BaseId, EpochId, EpochStart, Extent, HistoryRecord, Manifest, Piece, Verified, history_id};

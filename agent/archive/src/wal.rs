@@ -7,12 +7,16 @@
 
 use jiff::Timestamp;
 
-const PAGE_SIZE: u64 = 8192;
+use crate::changes::Fields;
+
+pub(crate) const PAGE_SIZE: u64 = 8192;
 const SHORT_HEADER_LEN: u64 = 24;
 const LONG_HEADER_LEN: u64 = 40;
 const RECORD_HEADER_LEN: u64 = 24;
 /// Bytes at the start of a record that are decoded.
 const RECORD_PREFIX_LEN: usize = 64;
+/// The same for records that end a transaction or insert many rows, which have lists.
+const LIST_RECORD_LEN: usize = 4 << 20;
 /// Seconds from 1970 to 2000, from which PostgreSQL counts.
 const PG_EPOCH_S: i64 = 946_684_800;
 
@@ -111,7 +115,11 @@ impl Scanner {
         if self.remaining > 0 {
             let count = space.min(input.len()).min(usize::try_from(self.remaining).unwrap_or(usize::MAX));
             if let Some((_, head)) = &mut self.head {
-                head.extend_from_slice(&input[..count.min(RECORD_PREFIX_LEN - head.len().min(RECORD_PREFIX_LEN))]);
+                let prefix = count.min(RECORD_PREFIX_LEN.saturating_sub(head.len()));
+                head.extend_from_slice(&input[..prefix]);
+                if matches!(head.get(16..18), Some([_, 1] | [0x50 | 0xd0, 9])) && head.len() < LIST_RECORD_LEN {
+                    head.extend_from_slice(&input[prefix..count]);
+                }
             }
             self.remaining -= count as u64;
             if self.remaining == 0 && count > 0 {
@@ -225,7 +233,40 @@ pub(crate) fn txn_end(lsn: u64, head: &[u8]) -> Option<TxnEnd> {
     let data = main_data_offset(head)?;
     let micros = i64::from_le_bytes(head.get(data..data + 8)?.try_into().ok()?);
     let at = Timestamp::from_microsecond(micros.checked_add(PG_EPOCH_S * 1_000_000)?).ok()?;
-    Some(TxnEnd { xid: u32::from_le_bytes(head[4..8].try_into().ok()?), timestamp: at, is_commit, lsn })
+    let prepared = TxnLists::parse(head).and_then(|lists| lists.prepared_xid);
+    Some(TxnEnd { xid: prepared.or_else(|| Fields(&head[4..]).u32())?, timestamp: at, is_commit, lsn })
+}
+
+/// What follows the time in a commit or abort record.
+#[derive(Default)]
+pub(crate) struct TxnLists<'a> {
+    /// Four bytes each.
+    pub(crate) subtransactions: &'a [u8],
+    /// Twelve bytes each.
+    pub(crate) dropped_files: &'a [u8],
+    /// The header of `COMMIT PREPARED` lacks the transaction's ID.
+    prepared_xid: Option<u32>,
+}
+
+impl<'a> TxnLists<'a> {
+    pub(crate) fn parse(record: &'a [u8]) -> Option<Self> {
+        const HAS_FLAGS: u8 = 0x80;
+        let mut data = Fields(record.get(main_data_offset(record)? + 8..).filter(|_| record[16] & HAS_FLAGS != 0)?);
+        let flags = data.u32()?;
+        let has = |bit: u32| flags >> bit & 1 == 1;
+        let list = |data: &mut Fields<'a>, bit, size| if has(bit) { data.array(size) } else { Some(&[][..]) };
+        data.bytes(if has(0) { 8 } else { 0 })?;
+        let (subtransactions, dropped_files) = (list(&mut data, 1, 4)?, list(&mut data, 2, 12)?);
+        // A dropped statistics entry grew in PostgreSQL 18. With the right size, only the name and the origin remain.
+        let prepared_xid = [12, 16].into_iter().filter(|_| has(4)).find_map(|statistics_size| {
+            let mut data = data;
+            let (_statistics, _invalidations) = (list(&mut data, 8, statistics_size)?, list(&mut data, 3, 16)?);
+            let xid = data.u32()?;
+            let name_len = if has(7) { data.0.iter().position(|byte| *byte == 0)? + 1 } else { 0 };
+            (data.0.len() == name_len + if has(5) { 16 } else { 0 }).then_some(xid)
+        });
+        Some(Self { subtransactions, dropped_files, prepared_xid })
+    }
 }
 
 #[cfg(test)]
@@ -300,6 +341,16 @@ pub(crate) mod tests {
                 assert_eq!(xids, (700..720).collect::<Vec<u32>>(), "records of {size}, buffers of {buffer}");
                 assert_eq!(scanner.end_lsn(), (log.len() as u64).next_multiple_of(8));
             }
+        }
+    }
+
+    #[test]
+    fn commit_of_a_prepared_transaction_has_its_id() {
+        let numbers = |numbers: &[u32]| numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>();
+        for statistics in [&[1, 7, 7, 7][..], &[1, 7, 7, 7, 7]] {
+            let data = [vec![0; 8], numbers(&[0x193, 5, 1663, 1, 706]), numbers(statistics), numbers(&[705]), b"name\0".to_vec()];
+            let record = [&[0; 16][..], &[0xb0, 1, 0, 0, 0, 0, 0, 0, 255, 0], &data.concat()].concat();
+            assert_eq!(txn_end(0, &record).map(|end| end.xid), Some(705));
         }
     }
 

@@ -1,7 +1,7 @@
 //! `POST /objects`: the users and databases that a `Database` declares.
 //!
-//! The agent removes only what a request names in `removals`. An object that is merely absent stays, because a clone, a restore
-//! or a promoted standby has the objects of another spec.
+//! The agent removes only what a request names in `removals`. A database that is merely absent stays, because a clone, a restore
+//! or a promoted standby has those of another spec. Such users are reported, and the controller then locks them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +17,9 @@ pub struct Declaration {
     pub users: Vec<User>,
     pub databases: Vec<Database>,
     pub removals: Vec<Removal>,
+    /// Change nothing, and report in `outdated` whose passwords differ. Any database member answers this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_compare: bool,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -34,6 +37,9 @@ pub struct User {
     pub privileges: BTreeSet<Privilege>,
     /// MySQL and MariaDB: the account accepts logins from 127.0.0.1 only.
     pub is_local: bool,
+    /// The account keeps the password that it has, because `password` is outdated.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_password: bool,
 }
 
 /// Each level includes the previous ones.
@@ -83,6 +89,10 @@ pub struct Outcomes {
     pub changed: bool,
     pub users: BTreeMap<String, Outcome>,
     pub databases: BTreeMap<String, Outcome>,
+    /// The unlocked users that Regent has created on the server, and that the request lacks.
+    pub other_users: BTreeSet<String>,
+    /// See [`Declaration::only_compare`].
+    pub outdated: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

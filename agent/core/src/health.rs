@@ -80,6 +80,12 @@ pub(crate) fn is_current_replica(report: &Report, problems: Reasons, epoch: Epoc
 }
 
 impl MemberView {
+    /// The host name or IP address at which the other members reach this one.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        self.api_address.rsplit_once(':').map_or(&self.api_address, |(host, _port)| host)
+    }
+
     /// Whether it is a replica with [`Health::has_all_data`] in `epoch`, for an agent that has asked it directly.
     #[must_use]
     pub fn is_current_replica(&self, epoch: Epoch) -> bool {

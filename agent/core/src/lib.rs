@@ -62,6 +62,7 @@ pub mod standby;
 pub mod state;
 pub mod status_keys;
 pub mod switchover;
+pub mod task;
 pub mod time;
 pub mod verify;
 pub mod versions;

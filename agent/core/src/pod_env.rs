@@ -50,3 +50,7 @@ pub const SUPERVISOR_USER: &str = "REGENT_SUPERVISOR_USER";
 pub const TOKEN_NEEDS_TLS: &str = "REGENT_TOKEN_NEEDS_TLS";
 /// The percentage of one CPU that table consistency checks may use.
 pub const VERIFY_PERCENT: &str = "REGENT_VERIFY_PERCENT";
+/// The file with a `Database`'s `ifBackupsExist`. Only the bootstrap containers of a `Database` have it.
+pub const IF_BACKUPS_EXIST: &str = "REGENT_IF_BACKUPS_EXIST";
+/// The owner and the reader of a `Database`.
+pub const EXTRA_ACCOUNTS: [&str; 2] = ["app_owner", "app_read"];

@@ -170,6 +170,8 @@ reasons! {
         "Move the data away, or use the option that the message names.";
     AlreadyBootstrapped: "The operation creates a cluster, but this member or name already belongs to one.",
         "Check that this is the right member before you remove anything.";
+    BackupsFound: "A new Database would start empty, but its repository has backups of an earlier one of that name.",
+        "Set `ifBackupsExist` to `Restore` or to `StartEmpty`.";
     SourceNotEligible: "The source server cannot be adopted or migrated in its present state.",
         "Resolve the findings that the command prints, and repeat it.";
     VersionMismatch: "The version of the server binaries does not fit the data or the backup.",

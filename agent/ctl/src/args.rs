@@ -23,6 +23,24 @@ The file accepts these keys: addresses (a list), token_file, ca, cert, key, serv
 
 On Kubernetes, link this binary into your PATH as `kubectl-regent`, then run `kubectl regent list -n NAMESPACE DATABASE`.";
 
+/// The commands in `--help`, by task.
+const GROUPS: [(&str, &str); 7] = [
+    ("Inspect", "list watch doctor history operations verify warming parameters console sql kill"),
+    ("Operate", "switchover restart config member reclone pause resume stop start upgrade cutover fencing"),
+    ("Back up and restore", "backup changes restore dump"),
+    ("After the loss of members", "failover recover skip-transaction"),
+    ("Secure", "token passwords certs"),
+    ("Report", "audit report notifications"),
+    ("Other", "completion"),
+];
+
+/// Lists the subcommands by task in the help of `command`.
+pub(crate) fn grouped(command: clap::Command) -> clap::Command {
+    let about = |name: &str| Some(command.find_subcommand(name)?.get_about()?.to_string());
+    let template = regent_sys::help::grouped_template(&GROUPS, about);
+    command.help_template(template)
+}
+
 /// Inspect and manage a Regent cluster through any of its members.
 #[derive(Debug, Parser)]
 #[command(name = "regentctl", version, after_help = format!("{EXIT_CODES}{CONNECTION_HELP}"))]
@@ -244,13 +262,27 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: BackupCommand,
     },
-    /// Restore the running cluster from its backups to a point in time (PITR).
+    /// Find large deletes, updates and DDL in the archived WAL or binlog, each with its target for `restore --before`.
+    #[command(after_help = "Examples:
+  regentctl changes --table app.orders
+  regentctl changes --from 3d --kind delete --min-rows 1000
+  regentctl changes --from 2h --export - | mysqlbinlog --verbose -")]
+    Changes(crate::changes::Args),
+    /// Take, list or export logical dumps.
+    #[command(after_help = "Examples:
+  regentctl dump create
+  regentctl dump export --into-file shop.sql")]
+    Dump {
+        #[command(subcommand)]
+        command: crate::dump::DumpCommand,
+    },
+    /// Restore a table, a database or the whole running cluster from its backups to a point in time (PITR).
     ///
-    /// One member restores the backup next to its current data. The cluster serves until that copy is ready, then is briefly
+    /// Without --only, one member restores the backup next to its current data. The cluster serves until that copy is ready, then is briefly
     /// unavailable. Regent keeps the pre-restore data until --done. Use --undo to roll back.
     #[command(after_help = "Examples:
   regentctl restore --at '2026-11-21 11:00:00+01' --dry-run
-  regentctl restore --latest
+  regentctl restore --before 0-1-4711 --only app.orders
   regentctl restore --done")]
     Restore(Restore),
     /// Upgrade a running PostgreSQL cluster to the major version of its pods' image.
@@ -474,6 +506,8 @@ pub(crate) struct Restore {
     /// Return without waiting for completion.
     #[arg(long)]
     pub(crate) no_wait: bool,
+    #[command(flatten)]
+    pub(crate) only: crate::restore::OnlyArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -560,6 +594,16 @@ mod tests {
         let mut found: Vec<String> = lines.filter(|line| line.starts_with("regentctl ")).map(str::to_owned).collect();
         found.extend(command.get_subcommands_mut().flat_map(examples));
         found
+    }
+
+    #[test]
+    fn help_lists_every_command_once() {
+        let command = Args::command();
+        let mut all: Vec<_> = command.get_subcommands().filter(|each| !each.is_hide_set()).map(clap::Command::get_name).collect();
+        let mut listed: Vec<_> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
+        all.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, all);
     }
 
     #[test]

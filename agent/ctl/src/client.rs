@@ -16,6 +16,7 @@ use rustls::pki_types::ServerName;
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -98,27 +99,48 @@ impl Client {
 
     async fn first_database_member(&self) -> Option<Self> {
         let probe = async |one: Self| {
-            let own = MemberView::deserialize(&one.get::<Value>("/patroni").await.ok()?["regent"]).ok()?;
+            let own = one.own_view().await.ok()?;
             (!own.database_address.is_empty()).then(|| one.authenticated().with_min_timeout(OPERATION_TIMEOUT))
         };
         let replies: FuturesUnordered<_> = self.each_member().map(probe).collect();
         replies.filter_map(std::future::ready).next().await
     }
 
+    /// The member that answers first.
+    pub(crate) async fn own_view(&self) -> Result<MemberView, Failure> {
+        MemberView::deserialize(&self.get::<Value>("/patroni").await?["regent"])
+            .map_err(|error| Failure::Refused(error.to_string()))
+    }
+
+    /// With `kubectl`: the agents' password, if this user may read the cluster's Secret.
+    pub(crate) async fn admin_password_from_secret(&self) -> Option<String> {
+        self.connection.tunnels.as_ref()?.secret_value("admin").await.ok()?.lines().next().map(str::to_owned)
+    }
+
     /// Posts `body` to the first member, and then relays between `local` and that connection until one of them closes.
-    pub(crate) async fn tunnel(&self, path: &str, body: &Value, mut local: UnixStream) -> Result<(), Failure> {
+    pub(crate) async fn tunnel(&self, path: &'static str, body: &Value, mut local: UnixStream) -> Result<(), Failure> {
+        let _closed = tokio::io::copy_bidirectional(&mut local, &mut self.upgrade(path, body).await?).await;
+        Ok(())
+    }
+
+    /// Posts `body` to the first member, which turns the connection into a byte stream. The path names the protocol.
+    pub(crate) async fn upgrade(
+        &self,
+        path: &'static str,
+        body: &Value,
+    ) -> Result<impl AsyncRead + AsyncWrite + Unpin + use<>, Failure> {
         let address =
             self.connection.addresses.first().ok_or_else(|| Failure::Usage("the member has no API address".to_owned()))?;
         let unreachable = |reason: String| Failure::Unreachable(format!("{}: {reason}", address.authority));
         let request =
             Request { method: Method::POST, path, token: self.tokens().await?.first().map(String::as_str), body: Some(body) };
-        let upgrade = self.open(address).await.map_err(unreachable)?.upgrade(&address.authority, request, "sql");
+        let upgrade = self.open(address).await.map_err(unreachable)?.upgrade(&address.authority, request, &path[1..]);
         let reply = timeout(self.connection.timeout, upgrade).await.map_err(|_| unreachable("no answer".to_owned()))?;
         match reply.map_err(|error| unreachable(error.to_string()))? {
-            Ok(mut remote) => drop(tokio::io::copy_bidirectional(&mut local, &mut remote).await),
-            Err(refusal) => drop(check_status(refusal.status, refusal.json().unwrap_or_default())?),
+            Ok(remote) => Ok(remote),
+            Err(refusal) => check_status(refusal.status, refusal.json().unwrap_or_default())
+                .and_then(|_| Err(unreachable("it has not opened a stream".to_owned()))),
         }
-        Ok(())
     }
 
     /// Refuses to change the password of an account that a `Database` resource manages, because its Secrets would become stale.

@@ -8,6 +8,8 @@ use serde_json::Value;
 use crate::failure::Failure;
 
 const MEMBER_CONFIG: &str = "/etc/regent/regent.yaml";
+/// In the agent's container.
+const POD_ADMIN_PASSWORD: &str = "/etc/regent/secret/admin";
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct HostAccess {
@@ -29,12 +31,22 @@ pub(crate) fn password(given: Option<&Path>, key: &str) -> Result<Option<String>
 }
 
 impl HostAccess {
-    /// Adds the proof to `body`, if this user can read the password.
-    pub(crate) fn sign(&self, mut body: Value) -> Result<Value, Failure> {
-        if let Some(password) = password(self.admin_password_file.as_deref(), "admin_password_file")? {
-            body.sort_all_objects();
-            body[HOST_PROOF] = host_proof(password.trim_end(), &body.to_string()).into();
-        }
-        Ok(body)
+    /// The agents' password, if this user can read it.
+    pub(crate) fn admin_password(&self) -> Result<Option<String>, Failure> {
+        let in_pod = Some(Path::new(POD_ADMIN_PASSWORD)).filter(|file| regent_sys::fs::open(file).is_ok());
+        password(self.admin_password_file.as_deref().or(in_pod), "admin_password_file")
     }
+
+    /// Adds the proof to `body`, if this user can read the password.
+    pub(crate) fn sign(&self, body: Value) -> Result<Value, Failure> {
+        Ok(sign(body, self.admin_password()?.as_deref()))
+    }
+}
+
+pub(crate) fn sign(mut body: Value, admin_password: Option<&str>) -> Value {
+    if let Some(password) = admin_password {
+        body.sort_all_objects();
+        body[HOST_PROOF] = host_proof(password.trim_end(), &body.to_string()).into();
+    }
+    body
 }

@@ -14,12 +14,14 @@ mod audit;
 mod backup;
 mod certs;
 mod change;
+mod changes;
 mod client;
 mod config;
 mod connection;
 mod console;
 mod database_ca;
 mod doctor;
+mod dump;
 mod failure;
 mod fencing;
 mod host_access;
@@ -39,6 +41,7 @@ mod settings;
 mod sql;
 mod stop;
 mod tables;
+mod task;
 mod terminal;
 mod token;
 mod tunnels;
@@ -109,7 +112,7 @@ fn main() -> ExitCode {
 }
 
 fn parse() -> Args {
-    let matches = Args::command().version(VERSION).get_matches();
+    let matches = args::grouped(Args::command()).version(VERSION).get_matches();
     Args::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut Args::command()).exit())
 }
 
@@ -171,7 +174,9 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Verify { member, now, wait } => verify::run(&client, member.as_deref(), now, wait, output).await,
         Command::Recover { member, dry_run, yes } => change::recover(&client, &member, dry_run, yes, output).await,
         Command::Backup { command } => backup::run(&client, &command, output).await,
-        Command::Restore(options) => restore::run(&client, &options, output).await,
+        Command::Changes(args) => Box::pin(changes::run(&client, &args, output)).await,
+        Command::Dump { command } => Box::pin(dump::run(&client, &command, output)).await,
+        Command::Restore(options) => Box::pin(restore::run(&client, &options, output)).await,
         Command::Upgrade(options) => upgrade::run(&client, &options, output).await,
         Command::Passwords { command: PasswordsCommand::Rotate(options) } => passwords::rotate(&client, &options, output).await,
         Command::Passwords { command: PasswordsCommand::Change(options) } => {

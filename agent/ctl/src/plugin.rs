@@ -53,7 +53,7 @@ fn command() -> Command {
         let arg = Arg::new(id).long(id).short(short).value_name(value).help(help).help_heading("Connection").global(true);
         command = command.arg(arg);
     }
-    with_database_arg(command)
+    crate::args::grouped(with_database_arg(command))
 }
 
 /// Adds the database as the first positional argument of each command that contacts a cluster.

@@ -1,11 +1,13 @@
 //! In-place restore of a running cluster: sends the request to one member and follows its progress.
 
 mod last;
+mod partial;
 mod recorded;
 
 use std::time::Duration;
 
 use last::LastRestores;
+pub(crate) use partial::OnlyArgs;
 use regent_client::Method;
 use regent_core::backup::{BackupStatus, RestoreAction, RestoreStatus, backup_member};
 use regent_core::health::Health;
@@ -25,6 +27,9 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(120);
 const PLANNING_TIMEOUT: Duration = Duration::from_secs(1800);
 
 pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Result<(), Failure> {
+    if args.only.only.is_some() {
+        return partial::run(client, args, output).await;
+    }
     let to = args.to.action();
     if args.member.is_none() && matches!(to, None | Some(RestoreAction::Undo)) && recorded::handle(client, args, output).await? {
         return Ok(());
@@ -72,7 +77,12 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
     let question = match to {
         RestoreAction::Done => format!("Delete the replaced data on {}?", runner.name),
         RestoreAction::Undo => "Undo the restore? Writes made since then will be lost.".to_owned(),
-        _ => format!("Restore {} to this target? Later writes are kept on {} until --done.", view.name, runner.name),
+        _ => format!(
+            "Restore {} to this target? Later writes are kept on {} ({}) until --done.",
+            view.name,
+            runner.name,
+            runner.host()
+        ),
     };
     confirm(args.yes, &question)?;
     let reply = send(&agent, &request(false)).await?;

@@ -15,9 +15,16 @@ const PHASES: [&str; 6] = ["detect", "fence", "freeze", "choose", "promote", "pu
 
 /// The output of `regentctl list`: a headline, the members and any warnings.
 pub(crate) fn cluster(view: &ClusterView) -> String {
-    let mut table = new_table(&["MEMBER", "ROLE", "EPOCH", "POSITION", "LAG", "LEASE", "SYNC", "WHY NOT"]);
+    // A pod's name is its host's, and a cluster on one machine has only one.
+    let has_hosts =
+        view.members.iter().any(|member| !member.host().starts_with(&member.name) && member.host() != view.members[0].host());
+    let mut headings = vec!["MEMBER", "ROLE", "EPOCH", "POSITION", "LAG", "LEASE", "SYNC", "WHY NOT"];
+    headings.splice(3..3, has_hosts.then_some("HOST"));
+    let mut table = new_table(&headings);
     for member in &view.members {
-        table.add_row(member_row(member, view));
+        let mut row = member_row(member, view);
+        row.splice(3..3, has_hosts.then(|| Cell::new(member.host())));
+        table.add_row(row);
     }
     // Without a Raft leader, no failover can begin.
     let estimate = view.estimated_failover_ms().filter(|_| view.leader.is_some());
@@ -209,6 +216,15 @@ pub(crate) fn consistency_checks<'a>(members: impl Iterator<Item = &'a MemberVie
     format!("{table}\n")
 }
 
+/// A GTID set grows by one UUID with each primary, and would push the last column off the screen.
+fn short_position(position: &str) -> String {
+    let shorten = |gtids: &str| match gtids.trim().split_once(':') {
+        Some((uuid, numbers)) if position.contains(',') => format!("{}…:{numbers}", uuid.split('-').next().unwrap_or(uuid)),
+        _ => gtids.to_owned(),
+    };
+    position.split(',').map(shorten).collect::<Vec<_>>().join(",")
+}
+
 fn member_row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
     let (role, color) = match (member.role, member.server) {
         (Role::Witness, _) => ("witness".to_owned(), Color::Reset),
@@ -241,7 +257,7 @@ fn member_row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
         Cell::new(&member.name),
         Cell::new(role).fg(color),
         number_cell(member.epoch.0.to_string()),
-        Cell::new(member.position.as_deref().unwrap_or_default()),
+        Cell::new(short_position(member.position.as_deref().unwrap_or_default())),
         number_cell(lag),
         number_cell(member.lease_ms.map(|ms| milliseconds(ms as f64)).unwrap_or_default()),
         Cell::new(sync_state(member, view)),

@@ -108,14 +108,14 @@ impl Tunnels {
 
     /// The API tokens from the cluster's Secret. They are read on demand, so a status read works without access to it.
     pub(crate) async fn tokens(&self) -> Result<&[String], Failure> {
-        let read = async {
-            let (options, name) = (self.kubectl_options.clone(), format!("{}-regent", self.cluster));
-            let secret = tokio::task::spawn_blocking(move || kubectl_json(&options, &["get", "secret", &name]));
-            let secret = secret.await.map_err(|error| Failure::Usage(error.to_string()))??;
-            let text = Secret::from_json(secret)?.get("token")?;
-            Ok::<_, Failure>(crate::connection::parse_tokens(&text))
-        };
+        let read = async { self.secret_value("token").await.map(|text| crate::connection::parse_tokens(&text)) };
         self.tokens.get_or_try_init(|| read).await.map(Vec::as_slice)
+    }
+
+    pub(crate) async fn secret_value(&self, key: &str) -> Result<String, Failure> {
+        let (options, name) = (self.kubectl_options.clone(), format!("{}-regent", self.cluster));
+        let secret = tokio::task::spawn_blocking(move || kubectl_json(&options, &["get", "secret", &name]));
+        Secret::from_json(secret.await.map_err(|error| Failure::Usage(error.to_string()))??)?.get(key)
     }
 }
 

@@ -8,6 +8,7 @@ mod agent_requests;
 mod backup_attempt;
 mod backup_schedule;
 mod base_backups;
+mod catalog;
 mod directory_watch;
 mod disposals;
 mod drill_schedule;
@@ -23,6 +24,7 @@ mod retention;
 mod scan;
 mod shutdown;
 mod status;
+mod tasks;
 
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -231,8 +233,9 @@ impl Archiver {
         let cluster_values = agent_requests::cluster_values(source.load_host_files()?.exchange());
         let config = source.load_for_backups()?;
         let missing = || {
-            Reason::ConfigInvalid
-                .tag(format!("`{source}`: the `backup` section is missing: add `backup: {{ store: \"s3://bucket/path\" }}`"))
+            Reason::ConfigInvalid.tag(format!(
+                "`{source}`: the `backup` section is missing: add `backup: {{ store: \"s3://bucket/path\" }}`, or pass --wait"
+            ))
         };
         let backup = config.backup.clone().with_context(missing)?;
         let data = config
@@ -278,11 +281,12 @@ impl Archiver {
         let mut cause = StopCause::Shutdown;
         self.backups.resume(&mut self.status);
         let _restores = restores::RestoreWorker::start(&self.config_source, self.config.exchange());
+        let tasks = tasks::TaskServer::start(&self.config_source, self.config.exchange());
         let journal = JournalArchive::open(&self.store, &self.config.cluster);
         let journal = tokio::task::spawn_local(crate::journal::keep_archiving(journal, self.config.exchange().to_owned()));
         while !orphaned() {
             // Reload only when idle. A running backup or restore has loaded its own copy of the options.
-            if !self.backups.is_busy() && self.is_outdated() {
+            if !self.backups.is_busy() && !tasks.is_busy() && self.is_outdated() {
                 tracing::info!("Reloading the changed repository options");
                 cause = StopCause::Reload;
                 break;

@@ -1,8 +1,6 @@
 //! `regent dump`: takes, lists and exports logical dumps.
 
-use std::io::IsTerminal as _;
-use std::os::fd::AsFd as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use regent_archive::{BackupHistory, BaseId, Damage};
@@ -11,15 +9,16 @@ use regent_core::backup::BaseStatus;
 use regent_node::config::source::ConfigSource;
 
 use crate::command::{block_on, cancellable};
+use crate::export::Export;
 use crate::progress::ProgressReport;
 use crate::repository::forks;
 use crate::repository::listing::{backup_statuses, summary_line};
 use crate::repository::location::{Location, LocationArgs};
 
 const EXAMPLES: &str = "Examples:
-  regent dump create --config regent.yaml
-  regent dump list --config regent.yaml
-  regent dump export --config regent.yaml --output shop.sql
+  regent dump create
+  regent dump list
+  regent dump export --output shop.sql
   regent dump export --store s3://backups/regent --store-options s3 --key backup.key --cluster shop | gzip > shop.sql.gz";
 
 #[derive(clap::Args)]
@@ -95,7 +94,7 @@ async fn list(location: &LocationArgs, json: bool) -> anyhow::Result<()> {
     if json {
         println!("{:#}", serde_json::json!({ "dumps": all }));
     } else if all.is_empty() {
-        println!("There is no dump. Set `backup.dump_at`, or run `regent dump create`.");
+        println!("There is no dump. Set `backup.dump_at`, or run `regentctl dump create`.");
     } else {
         all.iter().for_each(|dump| println!("{}, in history {}", summary_line(dump), dump.founding));
     }
@@ -103,19 +102,13 @@ async fn list(location: &LocationArgs, json: bool) -> anyhow::Result<()> {
 }
 
 async fn export(args: &ExportArgs) -> anyhow::Result<()> {
-    let output = args.output.as_deref().filter(|file| *file != Path::new("-"));
-    ensure!(
-        output.is_some() || !std::io::stdout().is_terminal(),
-        Reason::InvalidRequest.tag("a dump is not written to a terminal: add --output FILE, or redirect the output")
-    );
+    let export = Export::create(args.output.as_deref())?;
     let location = args.location.open().await?;
     let dump = select_dump(args, &location).await?;
     eprintln!("Exporting {}", summary_line(&dump));
     let (backups, id) = (location.history(&dump.founding), dump.id.parse().map_err(anyhow::Error::msg)?);
-    match output {
-        Some(file) => export_to_file(&backups, &id, file).await,
-        None => write_dump(&backups, &id, std::io::stdout().as_fd().try_clone_to_owned()?.into()).await,
-    }
+    write_dump(&backups, &id, export.output()?).await?;
+    export.finish()
 }
 
 async fn select_dump(args: &ExportArgs, location: &Location) -> anyhow::Result<BaseStatus> {
@@ -142,20 +135,6 @@ async fn select_dump(args: &ExportArgs, location: &Location) -> anyhow::Result<B
         eprintln!("WARNING: skipping {}", summary_line(&dump));
     }
     all.pop().with_context(|| refusal("there is no usable dump"))
-}
-
-/// Writes a temporary file that only its owner can read, and renames it to `file` when it is complete.
-async fn export_to_file(backups: &BackupHistory, id: &BaseId, file: &Path) -> anyhow::Result<()> {
-    ensure!(!file.exists(), Reason::InvalidRequest.tag(format!("{} already exists: choose another file", file.display())));
-    let (path, context) = (std::path::absolute(file)?, || format!("cannot write {}", file.display()));
-    let (parent, name) = path.parent().zip(path.file_name()).with_context(context)?;
-    let directory = regent_sys::fs::pin(parent).with_context(context)?;
-    let partial = tempfile::NamedTempFile::new_in(&directory).with_context(context)?;
-    write_dump(backups, id, partial.as_file().try_clone()?).await?;
-    partial.as_file().sync_all().with_context(context)?;
-    let target = partial.path().with_file_name(name);
-    partial.persist_noclobber(target).map_err(|failed| failed.error).with_context(context)?;
-    Ok(())
 }
 
 async fn write_dump(backups: &BackupHistory, id: &BaseId, output: std::fs::File) -> anyhow::Result<()> {

@@ -5,12 +5,15 @@
 pub mod archiver;
 mod available_memory;
 pub mod backup;
+pub mod changes;
 mod command;
 mod copy_start;
 pub mod dispose;
 pub mod dump;
+mod export;
 mod free_space;
 pub mod journal;
+mod live;
 mod local_agent;
 pub mod migrate;
 mod postgres_binaries;

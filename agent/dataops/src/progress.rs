@@ -39,6 +39,10 @@ impl ProgressReport {
         }
     }
 
+    pub(crate) fn update_time(&self, reached: jiff::Timestamp) {
+        self.print_throttled(|_| format!("{}: up to {reached:.0}", self.step));
+    }
+
     fn print_throttled(&self, line: impl FnOnce(Duration) -> String) {
         let mut last = self.last_printed.lock().unwrap_or_else(PoisonError::into_inner);
         let pause = PRINT_INTERVALS[usize::from(!self.is_terminal)];

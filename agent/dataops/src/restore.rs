@@ -6,6 +6,8 @@
 //!
 //! The data directory counts as empty until the last step, so an interrupted restore never serves incomplete data.
 
+mod bootstrap;
+mod contents;
 mod drill;
 mod history;
 mod logins;
@@ -19,12 +21,15 @@ pub mod snapshot;
 pub(crate) mod tablespace_mapping;
 mod target;
 mod temporary;
-mod time;
+pub(crate) mod time;
 mod unreplayable;
 pub mod verify;
 
 use anyhow::{Context as _, bail, ensure};
+use bootstrap::Choice;
 pub(crate) use drill::record_failure;
+pub(crate) use history::local_cluster_id;
+use logins::Accounts;
 pub(crate) use online::{check_preconditions, discard, has_retained_data, ready_dir};
 use partial::{OnlyArgs, PartialRequest};
 use plan::{RestorePlan, SearchRequest};
@@ -39,12 +44,12 @@ use regent_node::config::source::ConfigSource;
 use regent_node::pod;
 
 use crate::backup::identity::current_history;
-use crate::command::{StoreArgs, block_on};
+use crate::command::{StoreArgs, block_on, cancellable};
 
 const EXAMPLES: &str = "Examples:
-  regent restore --config regent.yaml --at '2026-11-21 10:59:59 Europe/Berlin' --only shop.orders
+  regent restore --at '2026-11-21 10:59:59 Europe/Berlin' --in-place
   regent restore --config new.yaml --from shop --store s3://backups/regent --latest --hold-events
-  regent restore --config regent.yaml --drill";
+  regent restore --drill";
 
 // Arguments of `regent restore`.
 #[derive(clap::Args)]
@@ -110,7 +115,7 @@ pub(crate) struct TargetArgs {
     /// Restore to the end of the WAL or binlog archive.
     #[arg(long)]
     latest: bool,
-    /// Test the backups: restore everything into a temporary copy, read it, remove it, and record the outcome.
+    /// Test the backups: restore everything into a temporary copy, compare a sample with the primary, and record the outcome.
     #[arg(long, conflicts_with = "in_place")]
     drill: bool,
     /// Restore exactly the transactions committed up to this time, such as 2026-11-21T10:00:00Z or "2026-11-21 11:00:00+01".
@@ -147,7 +152,11 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             );
             return pod::share_state_dir();
         }
-        let restored = restore(args).await.and_then(|()| pod::share_state_dir());
+        let restored = async {
+            let is_wanted = args.from.is_some() || cancellable(Box::pin(bootstrap::should_restore(&args.source.load()?))).await?;
+            if is_wanted { restore(args).await } else { Ok(()) }
+        };
+        let restored = restored.await.and_then(|()| pod::share_state_dir());
         if let Err(error) = &restored {
             pod::record_event(PodEvent::warning("RestoreFailed", "Restore", format!("{error:#}"))).await;
         }
@@ -172,7 +181,7 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
     if args.beside && !args.dry_run {
         crate::local_agent::await_leader(&config).await?;
     }
-    let only = args.only.to_request(&config, args.hold_events)?;
+    let mut only = args.only.to_request(&config, args.hold_events)?;
     let mut request =
         SearchRequest { only_verified: args.verified, backup: args.backup.clone(), ..SearchRequest::of(recovery_target) };
     if args.wish.drill {
@@ -182,7 +191,8 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
     // Each attempt excludes one more damaged object, so the loop terminates.
     loop {
         let mut plan = plan_restore(args, &config, &request).await?;
-        let Err(error) = Box::pin(execute(args, &config, me, only.as_ref(), &mut plan)).await else { return Ok(()) };
+        println!("{plan}");
+        let Err(error) = Box::pin(execute(args, &config, me, only.as_mut(), &mut plan)).await else { return Ok(()) };
         let damaged = target::damage_in(&error).filter(|damage| damage.is_data()).map(|damage| (plan.record.id, damage));
         let Some(damaged) = damaged.filter(|damaged| !request.damaged.contains(damaged)) else { return Err(error) };
         println!("WARNING: {error:#}. Planning the restore again without it.");
@@ -195,7 +205,14 @@ async fn run_drill(args: &Args, config: &Config, me: MemberId, request: &SearchR
     if let Err(error) = &plan {
         drill::record_unrestorable(&config.member.name, error).await;
     }
-    println!("{}", drill::run(config, me, &plan?).await?);
+    let plan = plan?;
+    println!("{plan}");
+    let is_own = args.from.is_none() && args.founding.is_none() && args.store.explicit_settings().is_none();
+    let report = match is_own {
+        true => Box::pin(drill::run_and_compare(config, me, plan, async || plan_restore(args, config, request).await)).await,
+        false => drill::run(config, me, &plan).await,
+    };
+    println!("{}", report?);
     Ok(())
 }
 
@@ -203,7 +220,7 @@ async fn execute(
     args: &Args,
     config: &Config,
     me: MemberId,
-    only: Option<&PartialRequest>,
+    only: Option<&mut PartialRequest>,
     plan: &mut RestorePlan,
 ) -> anyhow::Result<()> {
     if let Some(only) = only {
@@ -228,13 +245,12 @@ async fn execute(
     }
     let replaced = history::local_cluster_id(config).filter(|_| args.in_place).map(|cluster_id| (cluster_id, true));
     let password = if args.rebuilds { rebuild::superuser_password(config, me) } else { app_password(config, me) }?;
-    let position = target?.restore(config, me, plan, &password).await?.print_notes();
-    let is_lost = args.rebuilds && plan.record.cluster == config.cluster;
+    let target = target?.with_accounts(bootstrap_accounts(args, config, plan).await?);
+    let position = target.restore(config, me, plan, &password).await?.print_notes();
+    let is_lost = args.rebuilds && plan.record.cluster == config.cluster || args.founds && args.from.is_none();
     let (predecessor, is_replaced) = replaced.unwrap_or_else(|| (split_history_id(&plan.record.id).0.to_owned(), is_lost));
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
-    if let Err(error) = crate::repository::related::write_predecessor(data, predecessor, is_replaced) {
-        println!("WARNING: the new cluster will not list or expire the earlier backups: {error:#}");
-    }
+    crate::repository::related::write_predecessor(data, predecessor, is_replaced);
     println!("Restored and verified: the database is at position {position}.");
     let others = if args.in_place { "after `regent restore --follow` there" } else { "with empty data directories" };
     if !args.founds && !args.rebuilds {
@@ -244,7 +260,17 @@ async fn execute(
     Ok(())
 }
 
-/// Finds the backup for a recovery target, and prints it.
+async fn bootstrap_accounts(args: &Args, config: &Config, plan: &RestorePlan) -> anyhow::Result<Accounts> {
+    if args.founds && Choice::read().is_some() {
+        return Ok(Accounts::OfNewDatabase);
+    }
+    let application = config.database.as_ref().and_then(|database| database.application.as_ref());
+    let application = application.map_or("", |application| &application.user);
+    let store = Repository::open(&args.store.settings(config)?)?;
+    Accounts::recorded(&store, plan, if args.rebuilds { regent_engine::superuser(config.engine) } else { application }).await
+}
+
+/// Finds the backup for a recovery target.
 async fn plan_restore(args: &Args, config: &Config, request: &SearchRequest) -> anyhow::Result<RestorePlan> {
     let limits = if args.wish.drill { config.backup_limits() } else { config.restore_limits() };
     let store = Repository::open(&args.store.settings(config)?)?.with_limits(limits);
@@ -261,12 +287,13 @@ async fn plan_restore(args: &Args, config: &Config, request: &SearchRequest) -> 
     );
     plan.check_settings(config)?;
     plan.allow_skips(&args.skip_transaction)?;
+    if !args.wish.drill && Choice::read() != Some(Choice::Clone) {
+        plan.check_unambiguous(if args.founds { "by ?founding=ID in the URL of `from`" } else { "with --backup-history" })?;
+    }
     // A drill finds out whether the record is right. A pod has no other way to try.
     if !args.wish.drill && !args.founds {
-        plan.check_unambiguous()?;
         plan.check_replayable()?;
     }
-    println!("{plan}");
     Ok(plan)
 }
 

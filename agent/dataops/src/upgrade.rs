@@ -135,11 +135,13 @@ async fn upgrade(config: &Config, me: MemberId, binaries: &BinaryDirs, mappings:
     let started = Instant::now();
     let result = workspace.upgrade_stopped_server(mappings).await.context("the data are unchanged");
     let notes = result.or_else(|error| workspace.clear().and(Err(error)))?;
+    let replaced = crate::restore::local_cluster_id(config);
     rollback.set_aside()?;
     if let Err(error) = workspace.move_result_to(workspace.data()) {
         rollback.roll_back()?;
         return Err(error);
     }
+    replaced.into_iter().for_each(|cluster_id| crate::repository::related::write_predecessor(workspace.data(), cluster_id, true));
     lock.close().await?;
     workspace.clear()?;
     println!(

@@ -6,6 +6,7 @@
 mod catalog;
 mod names;
 mod restored;
+mod snapshot;
 mod users;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use async_trait::async_trait;
 pub(crate) use catalog::{Catalog, Grants, Record, STATEMENT_TIMEOUT};
 use regent_core::declared::{Database, Declaration, Outcome, Outcomes, Removal};
 pub use restored::AccountList;
+pub use snapshot::{AccountChanges, AccountSnapshot, superuser};
 use tokio::time::Instant;
 
 use crate::traits::DatabaseEngine;
@@ -95,6 +97,10 @@ impl<'a> Reconciler<'a> {
             let result = if created.is_ok() { self.configure_user(user, &mut outcome).await } else { created };
             outcomes.users.insert(user.name.clone(), with_result(outcome, result));
         }
+        let is_named = |name: &str| declaration.users.iter().any(|user| user.name == name);
+        let unlocked = self.records.iter().filter(|(_, record)| !record.digest.is_empty());
+        let unlocked = unlocked.filter_map(|(key, _)| key.strip_prefix(&user_key("")));
+        outcomes.other_users = unlocked.filter(|name| !is_named(name)).map(str::to_owned).collect();
         outcomes.changed = self.changed;
         outcomes
     }

@@ -50,7 +50,7 @@ use std::time::Duration;
 pub use crate::compat::names::root::*;
 pub use compat::*;
 pub use config::{Config, Secret};
-pub use declared::AccountList;
+pub use declared::{AccountChanges, AccountList, AccountSnapshot, superuser};
 pub use error::{EngineError, Fault};
 pub use examine::{Finding, PreflightReport, ServerPosition, SocketLogin, SourceProfile};
 pub use exhaustion::Resource;

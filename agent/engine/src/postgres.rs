@@ -57,6 +57,7 @@ mod profiler;
 mod promotion;
 mod proxy_lookups;
 mod receiver;
+mod relations;
 mod reload;
 mod review;
 mod rewind;

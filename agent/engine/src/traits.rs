@@ -12,7 +12,7 @@ mod proxy;
 mod replication;
 mod security;
 
-pub use administration::{Administration, ParameterCheck, Parameters, RunningParameter};
+pub use administration::{Administration, ParameterCheck, Parameters, Relation, RunningParameter};
 pub use data::{Backup, Import, Reclone};
 pub use health::Health;
 pub use lifecycle::Lifecycle;

@@ -10,7 +10,7 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::config::{Application, Config, ExtraAccount, Secret};
-use crate::declared::AccountList;
+use crate::declared::{AccountChanges, AccountList};
 use crate::error::{EngineError, Fault};
 
 /// The operation named in error messages.
@@ -76,9 +76,25 @@ pub trait UserAccounts: Send + Sync {
     async fn lock_restored_account(&self, _account: &str, _deadline: Duration) -> Result<(), EngineError> {
         Err(EngineError::unsupported("lock an account"))
     }
+
+    /// On a temporary server: makes an account's passwords invalid, until [`Self::renew_password`] sets one.
+    async fn revoke_restored_passwords(&self, _account: &str, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::unsupported("revoke an account's passwords"))
+    }
+
+    /// Applies `changes` on a member that is closed to clients and about to be promoted. They take effect at once.
+    async fn change_before_promotion(&self, _changes: &AccountChanges<'_>, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::unsupported("set an account's passwords"))
+    }
+
+    /// Whether the account's newest password is another one. False if the account does not exist, or has no password.
+    async fn has_other_password(&self, _account: &str, _password: &Secret, _deadline: Duration) -> Result<bool, EngineError> {
+        Err(EngineError::unsupported("compare a password"))
+    }
 }
 
 /// An account's passwords as a server stores them. It has no `Debug`, because a hash is a secret too.
+#[derive(serde::Serialize, serde::Deserialize)]
 pub struct StoredPasswords {
     pub(crate) account: String,
     /// The statements that set them.

@@ -14,4 +14,5 @@ pub mod record;
 pub mod restore_request;
 pub mod saved_configuration;
 pub mod snapshot_marks;
+pub mod sockets;
 pub mod unreplayable;

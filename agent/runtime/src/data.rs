@@ -3,6 +3,7 @@
 pub(crate) mod archive_flush;
 pub(crate) mod backup;
 pub(crate) mod cdc;
+pub(crate) mod drill;
 mod log_purge;
 pub(crate) mod log_readers;
 pub(crate) mod log_retention;

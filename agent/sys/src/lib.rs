@@ -8,6 +8,7 @@ pub mod duration;
 pub mod file;
 #[cfg(target_os = "linux")]
 pub mod fs;
+pub mod help;
 pub mod port;
 
 // Outside Linux, where only `regentctl` runs, `std::fs` replaces this crate's `fs` module.

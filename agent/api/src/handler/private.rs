@@ -93,7 +93,7 @@ impl Handler {
         }
         match self.operations() {
             Err(error) => result_reply(Err(error)),
-            Ok(backend) if path == "/sql" => {
+            Ok(backend) if matches!(path, "/sql" | "/task") => {
                 operations::open_tunnel(&backend, head, body).await.unwrap_or_else(|error| result_reply(Err(error)))
             }
             Ok(backend) => result_reply(backend.change(path, body, record.actor.as_deref().unwrap_or_default()).await),
@@ -140,7 +140,7 @@ fn authorize(caller: Identity, method: &Method, path: &str, query: &Query, peer:
     if needed == Role::Proxy && !peer.tls {
         return Err((StatusCode::FORBIDDEN, "a proxy's requests are accepted only over TLS: use https://".to_owned()));
     }
-    if matches!(path, "/configuration" | "/objects" | "/sql") && method == Method::POST && peer.is_remote_plaintext {
+    if matches!(path, "/configuration" | "/objects" | "/sql" | "/task") && method == Method::POST && peer.is_remote_plaintext {
         return Err((
             StatusCode::FORBIDDEN,
             "this request may carry secrets, and is accepted only over TLS: use https://".to_owned(),

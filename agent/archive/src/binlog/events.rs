@@ -137,11 +137,11 @@ pub(super) fn ends_txn(event: &[u8], checksum_len: usize) -> bool {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::binlog::kind;
 
-    pub(in crate::binlog) fn event(kind: u8, body: &[u8]) -> Vec<u8> {
+    pub(crate) fn event(kind: u8, body: &[u8]) -> Vec<u8> {
         let mut event = 1_766_000_000_u32.to_le_bytes().to_vec();
         event.push(kind);
         event.extend(7_u32.to_le_bytes());
@@ -151,7 +151,7 @@ pub(super) mod tests {
         event
     }
 
-    pub(in crate::binlog) fn gtid(number: u64) -> Vec<u8> {
+    pub(crate) fn gtid(number: u64) -> Vec<u8> {
         let mut body = vec![0];
         body.extend([0xab; 16]);
         body.extend(number.to_le_bytes());

@@ -38,7 +38,7 @@ impl Gtid {
         }
     }
 
-    pub(super) fn add_to(&self, position: &mut Position) {
+    pub(crate) fn add_to(&self, position: &mut Position) {
         match (self, position) {
             (Self::Mysql { source, number }, Position::Mysql(set)) => set.insert(source, *number, *number),
             (Self::Mariadb { domain, server, sequence }, Position::Mariadb(gtids)) => gtids.insert(*domain, *server, *sequence),

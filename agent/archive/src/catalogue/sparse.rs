@@ -98,6 +98,23 @@ impl Catalogue {
         }
     }
 
+    /// The additional pieces that [`Catalogue::pieces_of`] needs.
+    pub(crate) fn needed_for_span(&self, span: Span) -> Vec<PieceId> {
+        let first = self.lineage.partition_point(|piece| piece.complete < span.from);
+        let ends = [span.from, span.to].into_iter().flat_map(|at| self.needed_for_target(&RecoveryTarget::At(at)));
+        ends.chain(self.with_predecessors([self.possible_file_start(first), self.possible_restart_point(first)])).collect()
+    }
+
+    /// The pieces from which the transactions of `span` can be read. It begins with an earlier piece if there is one.
+    pub(crate) fn pieces_of(&self, span: Span) -> &[Piece] {
+        let [first, last] = [span.from, span.to].map(|at| self.lineage.partition_point(|piece| piece.complete < at));
+        if first == self.lineage.len() || self.lineage[0].complete > span.to {
+            return &[];
+        }
+        let start = if self.is_wal() { self.file_start(first) } else { self.restart_point(first) };
+        &self.lineage[start.min(first.saturating_sub(1))..self.lineage.len().min(last + 1)]
+    }
+
     /// The additional pieces that [`crate::disposal::due`] needs to find what exceeds the maximum backup age.
     pub(crate) fn needed_for_disposal(&self, cutoff: Timestamp) -> Vec<PieceId> {
         let first = first_piece_since(&self.lineage, cutoff).unwrap_or_else(|| self.lineage.len().saturating_sub(1));

@@ -61,6 +61,11 @@ impl BackupHistory {
         };
         found.bases = self.add_bases(&mut found, "", due.bases).await?;
         self.add_dumps(&mut found, cutoff).await?;
+        let relations = self.relation_records().await?.into_iter().filter(|(at, _)| *at < cutoff);
+        found.data_objects.extend(relations.map(|(_, name)| name));
+        if !is_archiving && !found.leaves_bases {
+            found.data_objects.extend(self.encoded_names().await?);
+        }
         let Some((bound, last)) = due.log_before.zip(catalogue.lineage().last().cloned()) else { return Ok(found) };
         for epoch in self.archived_epochs().await?.into_iter().filter(|epoch| *epoch <= bound.0) {
             let before = if epoch == bound.0 { bound.1 } else { u64::MAX };

@@ -1,6 +1,6 @@
 //! The backup histories under one cluster name, and the records that relate them to each other.
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
 use regent_core::Reason;
 use serde::{Deserialize, Serialize};
@@ -28,8 +28,11 @@ impl Repository {
     pub async fn histories(&self, cluster: &str) -> Result<Vec<HistoryRecord>, Error> {
         let ids = self.list_dirs(cluster).await?.into_iter().filter(|id| !NON_BACKUP_DIRS.contains(&id.as_str()));
         let read = |id: String| async move { BackupHistory::open(self, cluster, &id).read_record(cluster, id).await };
-        let found: Vec<_> = stream::iter(ids).map(read).buffered(PARALLEL_READS).try_collect().await?;
-        let mut histories: Vec<HistoryRecord> = found.into_iter().flatten().collect();
+        let found: Vec<_> = stream::iter(ids).map(read).buffered(PARALLEL_READS).collect().await;
+        // These credentials may be meant for one cluster of this name only. If they open none, that is the error.
+        let has_access = found.iter().any(|record| matches!(record, Ok(Some(_))));
+        let found = found.into_iter().filter(|record| !(has_access && matches!(record, Err(Error::Refused { .. }))));
+        let mut histories: Vec<HistoryRecord> = found.filter_map(Result::transpose).collect::<Result<_, _>>()?;
         histories.sort_by_key(|history| history.at);
         Ok(histories)
     }

@@ -48,7 +48,7 @@ impl BackupHistory {
     }
 
     /// Downloads a piece (archived log chunk). Returns its metadata, the header events of its binlog file, and its log bytes.
-    async fn fetch_piece(&self, piece: &Piece) -> Result<(Piece, Vec<u8>, Vec<u8>), Error> {
+    pub(super) async fn fetch_piece(&self, piece: &Piece) -> Result<(Piece, Vec<u8>, Vec<u8>), Error> {
         if piece.is_idle() {
             return Ok((piece.clone(), Vec::new(), Vec::new()));
         }

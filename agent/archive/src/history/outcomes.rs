@@ -1,4 +1,4 @@
-//! The latest scrub (checksum check of all objects), the latest failure of each task, and the latest configuration. They are
+//! The latest scrub (checksum check of all objects), the latest failure of each task, and the latest configuration and accounts. They are
 //! stored in the repository, so the primary sees those of every member.
 
 use jiff::Timestamp;
@@ -13,9 +13,10 @@ use crate::object_codec;
 
 const SCRUB_DIR: &str = "scrub";
 const CONFIGURATION_DIR: &str = "configuration";
+const ACCOUNTS_DIR: &str = "accounts";
 
 #[derive(Serialize, Deserialize)]
-struct StoredConfiguration {
+struct Encoded {
     at: Timestamp,
     /// Compressed and encrypted like a backup, in hexadecimal.
     encoded: String,
@@ -109,19 +110,43 @@ impl BackupHistory {
 
     /// Stores the cluster's configuration in place of the previous one.
     pub async fn record_configuration(&self, configuration: &[u8]) -> Result<(), Error> {
-        let encoded = object_codec::encode(configuration, self.repo.key()).map_err(|error| Error::Invalid(error.to_string()))?;
-        let stored = StoredConfiguration { at: Timestamp::now(), encoded: hex::encode(encoded) };
-        self.replace_outcome(CONFIGURATION_DIR, Some(&stored)).await
+        self.record_encoded(CONFIGURATION_DIR, configuration).await
     }
 
     /// The last configuration, and when it was stored.
     pub async fn configuration(&self) -> Result<Option<(Timestamp, Vec<u8>)>, Error> {
-        let Some(StoredConfiguration { at, encoded }) = self.latest_outcome(CONFIGURATION_DIR).await? else { return Ok(None) };
+        self.encoded(CONFIGURATION_DIR).await
+    }
+
+    /// Stores a [`regent_engine::AccountSnapshot`] in place of the previous one. A base backup has the same secrets.
+    pub async fn record_accounts(&self, snapshot: &[u8]) -> Result<(), Error> {
+        self.record_encoded(ACCOUNTS_DIR, snapshot).await
+    }
+
+    /// The last snapshot of the accounts, and when it was stored.
+    pub async fn accounts(&self) -> Result<Option<(Timestamp, Vec<u8>)>, Error> {
+        self.encoded(ACCOUNTS_DIR).await
+    }
+
+    /// The objects that must not outlive the last backup, because they have secrets.
+    pub(super) async fn encoded_names(&self) -> Result<Vec<String>, Error> {
+        let mut names = Vec::new();
+        for kind in [CONFIGURATION_DIR, ACCOUNTS_DIR] {
+            names.extend(self.outcome_numbers(kind).await?.into_iter().map(|number| name::outcome(kind, number)));
+        }
+        Ok(names)
+    }
+
+    async fn record_encoded(&self, kind: &str, content: &[u8]) -> Result<(), Error> {
+        let encoded = object_codec::encode(content, self.repo.key()).map_err(|error| Error::Invalid(error.to_string()))?;
+        self.replace_outcome(kind, Some(&Encoded { at: Timestamp::now(), encoded: hex::encode(encoded) })).await
+    }
+
+    async fn encoded(&self, kind: &str) -> Result<Option<(Timestamp, Vec<u8>)>, Error> {
+        let Some(Encoded { at, encoded }) = self.latest_outcome(kind).await? else { return Ok(None) };
         let decoded = hex::decode(encoded).map_err(|error| error.to_string());
         let decoded = decoded.and_then(|encoded| object_codec::decode(&encoded, self.repo.key()));
-        decoded
-            .map(|bytes| Some((at, bytes)))
-            .map_err(|reason| Error::damaged(&format!("{}/{CONFIGURATION_DIR}", name::OUTCOMES), reason))
+        decoded.map(|bytes| Some((at, bytes))).map_err(|reason| Error::damaged(&format!("{}/{kind}", name::OUTCOMES), reason))
     }
 
     async fn latest_outcome<T: DeserializeOwned>(&self, kind: &str) -> Result<Option<T>, Error> {

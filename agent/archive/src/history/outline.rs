@@ -5,6 +5,7 @@ mod planner;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
+use std::ops::RangeInclusive;
 
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 
@@ -24,7 +25,7 @@ const GROWING_BLOCKS: usize = 2;
 /// A sparse catalog: gives the same results as a [`Catalogue`], without holding every piece header.
 #[derive(Debug)]
 pub struct Outline {
-    history: BackupHistory,
+    pub(super) history: BackupHistory,
     /// The epochs that have a directory in the archive, even an empty one.
     epochs: Vec<EpochId>,
     epoch_starts: BTreeMap<EpochId, EpochStart>,
@@ -250,8 +251,7 @@ impl Outline {
 
     /// Fills in the pieces that the sparse catalog omitted from a plan.
     async fn expand_plan(&self, plan: &mut Plan) -> Result<(), Error> {
-        let epochs = plan.pieces.chunk_by(|a, b| a.reign == b.reign);
-        let ranges: BTreeMap<_, _> = epochs.map(|all| (all[0].reign, all[0].number..=all[all.len() - 1].number)).collect();
+        let ranges = number_ranges(&plan.pieces);
         let is_planned = |piece: &Piece| ranges.get(&piece.reign).is_some_and(|range| range.contains(&piece.number));
         let loaded = self.loaded_headers.values().flatten().filter(|piece| is_planned(piece));
         let mut pieces: Vec<Piece> = loaded.map(|piece| self.catalogue.trim_to_epoch_end(piece.clone())).collect();
@@ -267,6 +267,22 @@ impl Outline {
         }
         plan.pieces = pieces;
         Ok(())
+    }
+
+    /// The pieces of `sparse` and those that it omits, in order. Only one block's headers are in memory.
+    pub(super) fn all_headers(&self, sparse: &[Piece]) -> impl Stream<Item = Result<Piece, Error>> {
+        let ranges = number_ranges(sparse);
+        let is_needed = |(index, block): &(usize, &Block)| {
+            ranges.get(&block.epoch).is_some_and(|range| self.loaded_headers.contains_key(index) || block.overlaps(range))
+        };
+        let blocks: Vec<usize> = self.blocks.iter().enumerate().filter(is_needed).map(|(index, _)| index).collect();
+        let read = move |index: usize| async move {
+            let loaded = self.loaded_headers.get(&index).cloned();
+            let pieces = if loaded.is_some() { loaded } else { self.headers(vec![index]).try_next().await? };
+            Ok::<_, Error>(stream::iter(pieces.into_iter().flatten().map(Ok)))
+        };
+        let is_wanted = move |piece: &Piece| ready(ranges.get(&piece.reign).is_some_and(|range| range.contains(&piece.number)));
+        stream::iter(blocks).then(read).try_flatten().try_filter(is_wanted)
     }
 
     /// Rereads the headers of summarized blocks. Fails if they changed, so that a deleted piece cannot vanish from a plan
@@ -305,6 +321,10 @@ impl Outline {
         self.catalogue.unusable.extend(self.skipped_bases.clone());
         self.catalogue.unreplayable.clone_from(&self.unreplayable);
     }
+}
+
+fn number_ranges(pieces: &[Piece]) -> BTreeMap<EpochId, RangeInclusive<u64>> {
+    pieces.chunk_by(|a, b| a.reign == b.reign).map(|all| (all[0].reign, all[0].number..=all[all.len() - 1].number)).collect()
 }
 
 fn sources(blocks: &[Block], indexes: &[usize]) -> Vec<(EpochId, Vec<Source>)> {

@@ -15,6 +15,7 @@ use regent_node::state::{backup_history, exchange, saved_configuration};
 use tokio::time::Instant;
 
 use super::Archiver;
+use super::catalog::CatalogRecorder;
 use super::disposals::Disposals;
 use super::host_monitor::HostMonitor;
 use super::retention::Retention;
@@ -40,6 +41,7 @@ pub(super) struct PrimaryTasks {
     suspected_fork: Option<SuspectedFork>,
     /// The configuration that this process has stored in `history`.
     configuration: Vec<u8>,
+    catalog: Option<CatalogRecorder>,
 }
 
 /// A fork that is not confirmed yet.
@@ -77,7 +79,7 @@ impl Archiver {
         if let Err(Error::Forked(fork)) = result {
             let Some(id) = tasks.confirm_fork(primary.reign) else { return Ok(()) };
             // Stop retention: its next scan would see the new history and treat the other copy's history as this cluster's.
-            tasks.retention = None;
+            (tasks.retention, tasks.catalog) = (None, None);
             return Box::pin(self.fork_history(view, primary, *fork, id)).await;
         }
         tasks.suspected_fork.take_if(|_| result.is_ok());
@@ -86,6 +88,7 @@ impl Archiver {
             Retention::start(scope, Disposals::new(&self.config_source, &self.config))
         });
         result?;
+        tasks.catalog.get_or_insert_with(|| CatalogRecorder::start(&self.config, &tasks.history, self.backup.keep));
         tasks.store_configuration(self.config.exchange()).await.context("cannot store the cluster configuration")
     }
 
@@ -132,6 +135,7 @@ impl Archiver {
             next_fork_check: Instant::now(),
             suspected_fork: None,
             configuration: Vec::new(),
+            catalog: None,
         })
     }
 
@@ -194,6 +198,7 @@ impl PrimaryTasks {
             tracing::warn!("Objects were deleted from the backup repository");
             self.history.initialize(&self.record).await?;
             self.configuration.clear();
+            self.catalog = None;
             self.rescan();
         }
         self.next_fork_check = Instant::now() + FORK_CHECK_INTERVAL;

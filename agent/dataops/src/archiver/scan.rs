@@ -25,8 +25,7 @@ pub(super) struct Scan {
     pub(super) inventory: Inventory,
     /// The current time for retention. It stops advancing while nothing is archived.
     pub(super) retention_time: Timestamp,
-    /// The histories in which this archiver may delete. Empty after another copy of the cluster has written to the repository (a
-    /// fork), until an operator resolves that.
+    /// The histories to which this archiver applies the disposal deadline.
     pub(super) owned_histories: Vec<String>,
     expiries: Vec<ExpiryPlan>,
     dumps: Vec<BaseBackup>,
@@ -124,7 +123,9 @@ impl BackupScope {
         scan.expiries.push(self.plan_expiry(&self.history_id, &own, &outline, &periods, true));
         scan.owned_histories.push(self.history_id.clone());
         if forks != [self.history_id.clone()] {
-            (scan.owned_histories, scan.expiries) = Default::default();
+            // A disposal deadline holds meanwhile, except in the histories that the other copies write to.
+            scan.owned_histories.retain(|id| forks.contains(&self.history_id) && (*id == self.history_id || !forks.contains(id)));
+            scan.expiries.clear();
         }
         Ok(scan)
     }

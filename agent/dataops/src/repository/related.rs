@@ -53,11 +53,16 @@ async fn was_written_since(store: &Repository, histories: &[&HistoryRecord], sin
 }
 
 /// Records in `data` the cluster that preceded a restore, and whether the restore `replaced` its data. Blocking I/O.
-pub(crate) fn write_predecessor(data: &Path, cluster_id: String, replaced: bool) -> anyhow::Result<()> {
+pub(crate) fn write_predecessor(data: &Path, cluster_id: String, replaced: bool) {
     let mut predecessor = Predecessor::default();
     (predecessor.cluster_id, predecessor.replaced) = (cluster_id, replaced);
-    regent_sys::file::write_private(&data.join(PREDECESSOR_FILE), serde_json::to_vec(&predecessor)?)?;
-    Ok(regent_archive::replay::inherit_owner(data)?)
+    let write = || {
+        regent_sys::file::write_private(&data.join(PREDECESSOR_FILE), serde_json::to_vec(&predecessor)?)?;
+        anyhow::Ok(regent_archive::replay::inherit_owner(data)?)
+    };
+    if let Err(error) = write() {
+        println!("WARNING: the new cluster will not list or expire the earlier backups: {error:#}");
+    }
 }
 
 /// Reads what [`write_predecessor`] recorded. Blocking I/O.

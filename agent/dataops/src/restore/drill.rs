@@ -3,29 +3,34 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail, ensure};
 use jiff::Timestamp;
 use regent_archive::{BackupHistory, Error, Verified};
 use regent_core::backup::Drill;
-use regent_core::{MemberId, Reason};
+use regent_core::verify::Table;
+use regent_core::{EngineKind, MemberId, Reason};
 use regent_node::clock;
 use regent_node::config::Config;
+use regent_node::server::temporary::TemporaryServer;
 use serde::Serialize;
 
 use super::app_password;
+use super::contents::{self, Comparison, Expected};
 use super::plan::{RestorePlan, Unrestorable};
 use super::temporary;
-use crate::command::Cancelled;
+use crate::command::{Cancelled, cancellable};
 use crate::scratch;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const MAX_ERROR_CHARS: usize = 600;
+/// A changing table must differ in this many restores. See [`contents`].
+const MAX_ATTEMPTS: u32 = 3;
 
 const NO_SPACE_MESSAGE: &str = "not enough disk space for a restore drill: use a larger scratch directory (backup.scratch) or a backup \
     host (backup.member), or set backup.drill_at to \"off\" and run `regent verify-backup` on another machine";
 
 /// Sizes and timings of a drill that passed.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(super) struct Report {
     backup: String,
     bytes: u64,
@@ -36,11 +41,85 @@ pub(super) struct Report {
     replay_ms: u128,
     read_ms: u128,
     write_ms: u128,
+    /// The sample that equals the primary's data.
+    compared_tables: u64,
+    compared_rows: u64,
+    /// Why there is no such sample.
+    not_compared: Option<String>,
+    #[serde(skip)]
+    suspects: Vec<Table>,
+    #[serde(skip)]
+    took: Duration,
 }
 
 /// Restores everything that was archived, reads every table, and removes the copy. Records the outcome.
 pub(super) async fn run(config: &Config, me: MemberId, plan: &RestorePlan) -> anyhow::Result<Report> {
     let _task_lock = scratch::TaskLock::acquire(config, scratch::DRILL_SUFFIX)?;
+    let expected = Err(anyhow::anyhow!("only a member's drill of its own backups can ask the primary"));
+    record_success(config, plan, attempt((config, me), plan, expected, &[]).await?).await
+}
+
+/// Like [`run`], and compares the contents with the primary's. `replan` plans again, up to the present end of the archive.
+pub(super) async fn run_and_compare(
+    config: &Config,
+    me: MemberId,
+    mut plan: RestorePlan,
+    replan: impl AsyncFn() -> anyhow::Result<RestorePlan>,
+) -> anyhow::Result<Report> {
+    let _task_lock = scratch::TaskLock::acquire(config, scratch::DRILL_SUFFIX)?;
+    let (mut suspects, mut attempts) = (Vec::new(), 1..);
+    loop {
+        let expected = match plan.shortfalls.is_empty() {
+            true => cancellable(Box::pin(contents::record(config, &mut plan, &replan, &suspects))).await,
+            false => Err(anyhow::anyhow!("the plan does not reach the end of the archive")),
+        };
+        if expected.as_ref().is_err_and(anyhow::Error::is::<Cancelled>) {
+            bail!(Cancelled);
+        }
+        let number = attempts.next();
+        let confirms = if number == Some(MAX_ATTEMPTS) { &suspects[..] } else { &[] };
+        let mut report = attempt((config, me), &plan, expected, confirms).await?;
+        report.suspects.retain(|table| number == Some(1) || suspects.contains(table));
+        if report.suspects.is_empty() {
+            return record_success(config, &plan, report).await;
+        }
+        suspects = report.suspects;
+        println!("{} may differ, but changed during the comparison. Repeating the drill.", list(&suspects));
+    }
+}
+
+fn list(tables: &[Table]) -> String {
+    tables.iter().map(|table| Reason::escape(&table.to_string())).collect::<Vec<_>>().join(", ")
+}
+
+/// Fails if a table differs. A suspicion counts as a difference in the tables that it `confirms`.
+async fn compare(server: &TemporaryServer, expected: anyhow::Result<Expected>, confirms: &[Table]) -> anyhow::Result<Report> {
+    let reader = server.engine().checksum_reader().context("this engine has no digests")?;
+    if server.engine().kind() == EngineKind::Mysql {
+        // Its offline mode also refuses the account that reads the digests.
+        server.engine().admit_clients(true, READ_TIMEOUT).await?;
+    }
+    let comparison = match expected {
+        Ok(expected) => expected.compare(&*reader).await.context("the restored rows cannot be compared")?,
+        Err(error) => Err(error),
+    };
+    let Comparison { tables, rows, mut differing, suspected } = match comparison {
+        Ok(comparison) => comparison,
+        Err(error) => return Ok(Report { not_compared: Some(format!("{error:#}")), ..Report::default() }),
+    };
+    differing.extend(suspected.iter().filter(|table| confirms.contains(table)).cloned());
+    let message = || format!("the restored rows differ from the primary's at the same position, in {}", list(&differing));
+    ensure!(differing.is_empty(), Reason::DataMismatch.tag(message()));
+    Ok(Report { compared_tables: tables, compared_rows: rows, suspects: suspected, ..Report::default() })
+}
+
+/// One restore. It records a failure, but no success.
+async fn attempt(
+    (config, me): (&Config, MemberId),
+    plan: &RestorePlan,
+    expected: anyhow::Result<Expected>,
+    confirms: &[Table],
+) -> anyhow::Result<Report> {
     if !plan.shortfalls.is_empty() {
         let error =
             anyhow::anyhow!("the newest base backup and its WAL or binlog cannot be restored: {}", plan.shortfalls.join("; "));
@@ -52,11 +131,13 @@ pub(super) async fn run(config: &Config, me: MemberId, plan: &RestorePlan) -> an
         let took = started.elapsed();
         let ops = server.engine().temporary_server_ops().context("this engine has no drill")?;
         let tables = ops.scan_all_tables(READ_TIMEOUT).await?;
+        let compared = compare(server, expected, confirms).await?;
         let read = started.elapsed();
         if plan.base.verified.is_none() {
             ops.smoke_test(READ_TIMEOUT).await.context("the restored copy cannot be written to")?;
         }
-        let report = Report {
+        Ok(Report {
+            took,
             backup: plan.base.id.to_string(),
             bytes: plan.base.manifest.bytes,
             log_bytes: plan.log_bytes(),
@@ -65,14 +146,11 @@ pub(super) async fn run(config: &Config, me: MemberId, plan: &RestorePlan) -> an
             replay_ms: took.saturating_sub(restored.download).as_millis(),
             read_ms: read.saturating_sub(took).as_millis(),
             write_ms: started.elapsed().saturating_sub(read).as_millis(),
-        };
-        Ok((took, report))
+            ..compared
+        })
     });
     match Box::pin(drilled).await {
-        Ok((took, report)) => {
-            record_success(config, plan, took).await.context("the drill passed, but its outcome was not stored")?;
-            Ok(report)
-        }
+        Ok(report) => Ok(report),
         Err(error) if error.is::<Cancelled>() => Err(error),
         Err(error) => {
             let error = if causes(&error).has(Reason::NotEnoughSpace) { error.context(NO_SPACE_MESSAGE) } else { error };
@@ -102,8 +180,13 @@ async fn record_planning_failure(history: &BackupHistory, member: &str, error: &
     record_failure(history, Drill { at_ms: clock::wall_ms(), member: member.to_owned(), ..Drill::default() }, error).await;
 }
 
+async fn record_success(config: &Config, plan: &RestorePlan, report: Report) -> anyhow::Result<Report> {
+    store_success(config, plan, report.took).await.context("the drill passed, but its outcome was not stored")?;
+    Ok(report)
+}
+
 /// Records the verification before the drill result, because the result makes the primary's archiver reread the catalog.
-async fn record_success(config: &Config, plan: &RestorePlan, took: Duration) -> Result<(), Error> {
+async fn store_success(config: &Config, plan: &RestorePlan, took: Duration) -> Result<(), Error> {
     if plan.base.verified.is_none() {
         let checked = ["restored", "promoted", "written to", "read"].map(str::to_owned).to_vec();
         match plan.history.record_verification(&plan.base.id, &Verified { at: Timestamp::now(), checked }).await {
@@ -120,6 +203,10 @@ impl fmt::Display for Report {
         let [download, replay, read, write] =
             [self.download_ms, self.replay_ms, self.read_ms, self.write_ms].map(|ms| ms as f64 / 1000.0);
         writeln!(f, "Phases: download {download:.1} s, replay {replay:.1} s, read {read:.1} s, write test {write:.1} s.")?;
+        match &self.not_compared {
+            Some(reason) => writeln!(f, "Note: the rows were not compared with the primary's: {reason}.")?,
+            None => writeln!(f, "Equal to the primary's: {} rows of {} tables.", self.compared_rows, self.compared_tables)?,
+        }
         write!(f, "The drill passed: the restore took {:.1} s, and {} tables were read.", download + replay, self.tables)
     }
 }

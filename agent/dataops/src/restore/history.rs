@@ -29,7 +29,7 @@ pub(super) async fn selector(config: &Config, from: Option<&str>, history_id: Op
 }
 
 /// Reads the cluster ID from disk, including directories that an interrupted restore has set aside.
-pub(super) fn local_cluster_id(config: &Config) -> Option<String> {
+pub(crate) fn local_cluster_id(config: &Config) -> Option<String> {
     let both = |path: &Path| [path.to_owned(), with_suffix(path, BEFORE_SUFFIX)];
     let of_data = |data: &Path| cluster_marker::read(data).ok().flatten();
     let mut data = config.database.iter().flat_map(|database| both(&database.data_dir));

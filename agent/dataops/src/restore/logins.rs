@@ -1,62 +1,84 @@
-//! Keeps a restore of a running cluster from undoing what has changed in its accounts since the recovery target.
+//! Keeps a restore from undoing what has changed in the accounts since the recovery target.
 
 use std::time::Duration;
 
-use anyhow::Context as _;
-use regent_core::{EngineKind, MemberId};
-use regent_engine::{AccountList, EngineError, UserAccounts};
+use regent_archive::layout::split_history_id;
+use regent_archive::{BackupHistory, RecoveryTarget, Repository};
+use regent_core::pod_env;
+use regent_engine::{AccountSnapshot, UserAccounts};
 use regent_node::config::Config;
-use regent_node::server::temporary::TemporaryServer;
-use regent_node::setup::engine_of;
+
+use super::plan::RestorePlan;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Which passwords and locks the restored data get, apart from those of Regent's accounts and the application's.
+#[derive(Default)]
+pub(super) enum Accounts {
+    #[default]
+    AsRestored,
+    /// Those of the member's live server, also for the application.
+    Live(Box<Config>),
+    /// Those that the cluster recorded last.
+    Recorded(AccountSnapshot),
+    /// A new `Database` has its own Secrets, and its controller unlocks the users that it declares.
+    OfNewDatabase,
+}
+
+#[derive(Default)]
 pub(super) struct CarriedOver {
-    /// Whether the accounts have the passwords of the live server.
+    /// Whether the application's account has the passwords of the live server.
     pub(super) is_complete: bool,
     pub(super) notes: Vec<String>,
 }
 
-/// Gives the configured and the declared accounts in the restored data the passwords that they have on this member's live server,
-/// and locks those that were removed. A restore must also work while the live server is broken, so all declared accounts are then
-/// locked.
-pub(super) async fn carry_over((config, me): (&Config, MemberId), restored: &TemporaryServer) -> anyhow::Result<CarriedOver> {
-    let settings = config.engine_config(me).map_err(anyhow::Error::msg)?.context("a witness has no database")?;
-    let (live, restored) = (engine_of(config.engine, settings.clone())?, restored.engine().user_accounts());
-    let (configured, old) = (configured_accounts(config.engine, &settings), restored.list_accounts(TIMEOUT).await?);
-    let current =
-        copy_passwords(live.user_accounts(), restored, configured.iter().copied().chain(old.declared()).collect()).await;
-    let mut notes = match &current {
-        Ok(current) => old.differences(current, &configured),
-        Err(error) => vec![format!(
-            "the live server's accounts are unknown ({error}): the application's password is that of `application.password_file`, \
-             and other accounts are as at the recovery target"
-        )],
-    };
-    let is_complete = current.is_ok();
-    for account in old.to_lock(&current.unwrap_or_default()) {
-        restored.lock_restored_account(account, TIMEOUT).await?;
-        notes.push(format!("account '{}' stays locked unless the Database declares it", account.escape_debug()));
+impl Accounts {
+    /// For data that will bootstrap a cluster. The account `except` gets a configured password instead.
+    pub(super) async fn recorded(store: &Repository, plan: &RestorePlan, except: &str) -> anyhow::Result<Self> {
+        // The end of the archive is newer than any record.
+        if plan.recovery_plan.wish == RecoveryTarget::Latest {
+            return Ok(Self::AsRestored);
+        }
+        let (name, cluster_id, mut newest) = (&plan.record.cluster, split_history_id(&plan.record.id).0, None);
+        for history in store.histories(name).await?.iter().filter(|history| split_history_id(&history.id).0 == cluster_id) {
+            newest = newest.max(BackupHistory::open(store, name, &history.id).accounts().await.ok().flatten());
+        }
+        let snapshot = newest.and_then(|(_, json)| serde_json::from_slice::<AccountSnapshot>(&json).ok());
+        if snapshot.is_none() {
+            println!("Note: the repository has no record of the latest accounts, so they are as at the recovery target.");
+        }
+        Ok(snapshot.map_or(Self::AsRestored, |snapshot| Self::Recorded(snapshot.without(except))))
     }
-    Ok(CarriedOver { is_complete, notes })
-}
 
-fn configured_accounts(engine: EngineKind, settings: &regent_engine::Config) -> Vec<&str> {
-    let superuser = settings.root_password.as_ref().map(|_| if engine == EngineKind::Postgres { "postgres" } else { "root" });
-    let others = settings.application.iter().flat_map(|application| application.owner.iter().chain(&application.reader));
-    let application = settings.application.as_ref().map(|application| application.user.as_str());
-    others.map(|other| other.user.as_str()).chain(application).chain(superuser).collect()
-}
-
-/// Returns the accounts of `live`.
-async fn copy_passwords(
-    live: &dyn UserAccounts,
-    restored: &dyn UserAccounts,
-    names: Vec<&str>,
-) -> Result<AccountList, EngineError> {
-    let current = live.list_accounts(TIMEOUT).await?;
-    for account in names {
-        restored.import_passwords(&live.export_passwords(account, TIMEOUT).await?, TIMEOUT).await?;
+    pub(super) async fn apply(&self, restored: &dyn UserAccounts) -> anyhow::Result<CarriedOver> {
+        let (none, mut carried) = (AccountSnapshot::default(), CarriedOver::default());
+        let snapshot = match self {
+            Self::AsRestored => return Ok(carried),
+            Self::Recorded(snapshot) => snapshot,
+            // A restore must also work while the live server is broken.
+            Self::Live(config) => &match crate::live::accounts(config).await {
+                Ok(live) => {
+                    carried.is_complete = true;
+                    live
+                }
+                Err(error) => {
+                    carried.notes.push(format!(
+                        "the live server's accounts are unknown ({error}): the application's password is that of \
+                         `application.password_file`, and other accounts are as at the recovery target"
+                    ));
+                    none
+                }
+            },
+            Self::OfNewDatabase => {
+                for account in pod_env::EXTRA_ACCOUNTS {
+                    restored.revoke_restored_passwords(account, TIMEOUT).await?;
+                }
+                &none
+            }
+        };
+        let changes = snapshot.compare(restored).await?;
+        changes.apply(restored).await?;
+        carried.notes.extend(changes.notes);
+        Ok(carried)
     }
-    Ok(current)
 }

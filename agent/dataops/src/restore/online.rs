@@ -78,7 +78,7 @@ pub(super) async fn prepare(
     discard(config, me).await?;
     check_space(&budget, plan)?;
     let position = TargetDir::scratch(&ready, budget)
-        .replacing(me, args.hold_events)
+        .replacing(config, args.hold_events)
         .restore(config, me, plan, password)
         .await?
         .print_notes();

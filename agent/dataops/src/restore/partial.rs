@@ -3,7 +3,6 @@
 //! The command validates the request before it downloads anything. It restores the backup to a temporary server in the scratch
 //! directory, copies the data to a file or to the local primary, and compares the copy. It then deletes the temporary server.
 
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -16,13 +15,13 @@ use regent_node::disk_reserve;
 use regent_node::server::temporary::TemporaryServer;
 use regent_node::setup::engine_of;
 use regent_sys::file::with_suffix;
-use regent_sys::fs::{self, OpenOptions};
 use tokio::io::AsyncWriteExt as _;
 
 use super::plan::RestorePlan;
 use super::temporary::with_restored;
 use crate::backup::base::create_pipe;
 use crate::command::Cancelled;
+use crate::export::Export;
 use crate::progress::ProgressReport;
 use crate::scratch;
 
@@ -31,13 +30,13 @@ const SYSTEM_DATABASES: [&str; 5] = ["information_schema", "mysql", "performance
 #[derive(Default, clap::Args)]
 pub(super) struct OnlyArgs {
     /// Restore only this database or table (shop, shop.orders) into the running cluster, next to the current data. Run it on the
-    /// primary.
+    /// primary, or use `regentctl restore --only`.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["in_place", "drill", "tablespace_mapping"])]
     only: Option<String>,
     /// Name the restored copy: a database, or for a PostgreSQL table a schema. Use the original name to restore a dropped object.
     #[arg(long = "as", value_name = "NAME", requires = "only")]
     name: Option<String>,
-    /// Write the restored data to this SQL file instead of the cluster.
+    /// Write the restored data to this new SQL file instead of the cluster, or with - to standard output.
     #[arg(long, value_name = "FILE", requires = "only")]
     into_file: Option<PathBuf>,
 }
@@ -47,6 +46,7 @@ pub(super) struct PartialRequest {
     target_name: String,
     disable_events: bool,
     output_file: Option<PathBuf>,
+    export: Option<Export>,
 }
 
 impl OnlyArgs {
@@ -76,6 +76,7 @@ impl OnlyArgs {
             target_name,
             disable_events: hold_events,
             output_file: self.into_file.clone(),
+            export: self.into_file.as_deref().map(|file| Export::create(Some(file))).transpose()?,
             selection: part,
         }))
     }
@@ -84,7 +85,7 @@ impl OnlyArgs {
 impl PartialRequest {
     /// Restores the selected database or table, and prints a report. A failure leaves nothing behind.
     pub(super) async fn run(
-        &self,
+        &mut self,
         config: &Config,
         me: MemberId,
         plan: &RestorePlan,
@@ -93,10 +94,11 @@ impl PartialRequest {
     ) -> anyhow::Result<()> {
         let _task_lock = scratch::TaskLock::acquire(config, scratch::PARTIAL_RESTORE_SUFFIX)?;
         println!("  only     {}, {}", self.selection, self.describe_destination());
-        let report = match &self.output_file {
-            Some(file) => Box::pin(self.write_file((config, me), (plan, password), file, dry_run)).await?,
+        let report = match &self.export {
+            Some(export) => Box::pin(self.write_file((config, me), (plan, password), export, dry_run)).await?,
             None => Box::pin(self.load_into_primary((config, me), (plan, password), dry_run)).await?,
         };
+        self.export.take().filter(|_| !dry_run).map_or(Ok(()), Export::finish)?;
         for (title, objects) in [
             ("Also restored", &report.also_restored),
             ("Uses, and does not contain", &report.shared),
@@ -109,7 +111,7 @@ impl PartialRequest {
         match (dry_run, &self.output_file) {
             (true, _) => println!("Nothing was changed: this was a dry run."),
             (false, Some(file)) => {
-                println!("Wrote {} to {}.", self.selection, file.display());
+                println!("Wrote {}{}.", self.selection, file_suffix(" to", file));
                 if self.selection.table.is_none() && config.engine != EngineKind::Postgres {
                     println!("WARNING: loading the file replaces tables of the same names. Load it into an empty database.");
                 }
@@ -127,7 +129,7 @@ impl PartialRequest {
 
     fn describe_destination(&self) -> String {
         match (&self.output_file, &self.selection.table) {
-            (Some(file), _) => format!("as SQL in {}", file.display()),
+            (Some(file), _) => format!("as SQL{}", file_suffix(" in", file)),
             (None, None) => format!("in the cluster as database {}", self.target_name),
             (None, Some(table)) if self.selection.schema.is_empty() => format!("in the cluster as {}.{table}", self.target_name),
             (None, Some(table)) => {
@@ -136,36 +138,20 @@ impl PartialRequest {
         }
     }
 
-    /// Writes a temporary file, and renames it to `file` when it is complete.
     async fn write_file(
         &self,
         member: (&Config, MemberId),
         backup: (&RestorePlan, &Secret),
-        file: &Path,
+        export: &Export,
         dry_run: bool,
     ) -> anyhow::Result<Report> {
-        let check_absent = || {
-            ensure!(!file.exists(), "{} already exists: choose another file", file.display());
-            Ok(())
-        };
-        check_absent()?;
-        let (partial, context) =
-            (with_suffix(file, &format!(".partial-{}", std::process::id())), || format!("cannot write {}", file.display()));
-        let new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).with_context(context)?;
-        let (mut output, mut null_sink) = (tokio::fs::File::from_std(new), tokio::io::sink());
+        let (mut output, mut null_sink) = (tokio::fs::File::from_std(export.output()?), tokio::io::sink());
         let written = with_restored(member, scratch::PARTIAL_RESTORE_SUFFIX, backup, async |server, _| {
             let script = if dry_run { Script(&mut null_sink) } else { Script(&mut output) };
             let report = self.copy(server, member.0, Destination::File(script)).await?;
-            output.flush().await.and(output.sync_all().await).with_context(context)?;
-            check_absent()?;
-            if !dry_run {
-                fs::rename(&partial, file).with_context(context)?;
-            }
-            Ok(report)
-        })
-        .await;
-        let _renamed = fs::remove_file(&partial);
-        written
+            output.flush().await.context("cannot write the file").map(|()| report)
+        });
+        written.await
     }
 
     async fn load_into_primary(
@@ -235,6 +221,10 @@ impl PartialRequest {
     }
 }
 
+fn file_suffix(preposition: &str, file: &Path) -> String {
+    if file == Path::new("-") { String::new() } else { format!("{preposition} {}", file.display()) }
+}
+
 /// Checks that this member is the primary, and returns the current epoch. The restore must run there, because only the primary
 /// accepts writes and only a local login has full privileges.
 async fn check_is_primary(config: &Config) -> anyhow::Result<Epoch> {
@@ -243,10 +233,11 @@ async fn check_is_primary(config: &Config) -> anyhow::Result<Epoch> {
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary);
     match primary {
         Some(primary) if primary.name == config.member.name => Ok(view.epoch),
-        Some(primary) => bail!(
-            Reason::WrongMember
-                .tag(format!("{} is the primary: run this there, or export as SQL with --into-file", primary.name))
-        ),
+        Some(primary) => bail!(Reason::WrongMember.tag(format!(
+            "{} is the primary: run this there ({}), or use `regentctl restore --only` on any host",
+            primary.name,
+            primary.host()
+        ))),
         None => bail!("there is no primary now: wait for one, or export as SQL with --into-file"),
     }
 }

@@ -80,9 +80,9 @@ impl RestorePlan {
     }
 
     /// The newest cluster may be an empty one that was started by mistake, after the loss of the earlier one.
-    pub(super) fn check_unambiguous(&self) -> anyhow::Result<()> {
+    pub(super) fn check_unambiguous(&self, how: &str) -> anyhow::Result<()> {
         let Some(choice) = &self.choice else { return Ok(()) };
-        bail!(Reason::TargetAmbiguous.tag(format!("{choice}: select one with --backup-history")))
+        bail!(Reason::TargetAmbiguous.tag(format!("{choice}: select one {how}")))
     }
 
     /// Refuses a restore that may meet an unreplayable transaction, unless the operator allows it to be left out.
@@ -118,6 +118,12 @@ impl RestorePlan {
         }
     }
 
+    /// When the last piece ends, or else the base backup.
+    pub(super) fn archived_until(&self) -> jiff::Timestamp {
+        let base = self.base.manifest.at;
+        self.recovery_plan.pieces.last().map_or(base, |piece| piece.complete.max(base))
+    }
+
     /// The size of the WAL or binlog to replay.
     pub(super) fn log_bytes(&self) -> u64 {
         self.recovery_plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum()
@@ -128,10 +134,7 @@ impl fmt::Display for RestorePlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (manifest, record, log) = (&self.base.manifest, &self.record, self.log_bytes());
         let target = match &self.recovery_plan.wish {
-            RecoveryTarget::Latest => {
-                let until = self.recovery_plan.pieces.last().map_or(manifest.at, |piece| piece.complete.max(manifest.at));
-                format!("everything that was archived, up to {until}")
-            }
+            RecoveryTarget::Latest => format!("everything that was archived, up to {}", self.archived_until()),
             RecoveryTarget::At(at) => format!("what was committed up to {at}"),
             RecoveryTarget::Before(transaction) => format!("everything before {transaction}"),
         };

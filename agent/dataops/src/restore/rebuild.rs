@@ -56,10 +56,10 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         let selector = args.backup_history.clone().map_or(HistorySelector::Named, HistorySelector::Founding);
         let store = Repository::open(&settings)?;
         let plan = RestorePlan::create(&store, &args.from, &selector, &request).await?;
-        plan.check_unambiguous()?;
+        plan.check_unambiguous("with --backup-history")?;
         let configuration = newest_configuration((&store, &settings), &plan).await?;
         if args.require_lost {
-            require_silence(&store, &args.from, IDLE_SILENCE + Duration::from_secs(interval_s(configuration.as_ref()))).await?;
+            require_silence(&store, &args.from, interval_s(configuration.as_ref())).await?;
         }
         println!("{}", serde_json::json!(BackupSource::new(&plan.base.manifest, configuration)));
         Ok(())
@@ -83,13 +83,14 @@ async fn newest_configuration(
     newest.map(|(_, stored)| SavedConfiguration::open(&stored, key.as_ref())).transpose()
 }
 
-fn interval_s(configuration: Option<&SavedConfiguration>) -> u64 {
+fn interval_s(configuration: Option<&SavedConfiguration>) -> Option<u64> {
     let keys = ["backup.interval_s".to_owned(), format!("{HOST}backup.interval_s")];
-    keys.iter().find_map(|key| configuration?.values.get(key)?.parse().ok()).unwrap_or(DEFAULT_INTERVAL_S).min(3600)
+    keys.iter().find_map(|key| configuration?.values.get(key)?.parse().ok())
 }
 
-/// Waits until nothing has been archived under the cluster's name for `silence`, and fails if something is.
-async fn require_silence(store: &Repository, cluster: &str, silence: Duration) -> anyhow::Result<()> {
+/// Waits until nothing has been archived under the cluster's name for longer than an idle cluster pauses. Fails if something is.
+pub(super) async fn require_silence(store: &Repository, cluster: &str, interval_s: Option<u64>) -> anyhow::Result<()> {
+    let silence = IDLE_SILENCE + Duration::from_secs(interval_s.unwrap_or(DEFAULT_INTERVAL_S).min(3600));
     let last = archive_end(store, cluster).await?;
     let age = last.map_or(SignedDuration::MAX, |last| Timestamp::now().duration_since(last));
     let wait = silence.saturating_sub(age.try_into().unwrap_or_default());
@@ -99,7 +100,7 @@ async fn require_silence(store: &Repository, cluster: &str, silence: Duration) -
     let deadline = Instant::now() + wait;
     while Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
-        let message = format!("{cluster} is still running and archiving: stop it for good, or restore beside it with --copy");
+        let message = format!("{cluster} is still running and archiving: stop it for good, or restore a copy under another name");
         ensure!(archive_end(store, cluster).await? <= last, Reason::AlreadyBootstrapped.tag(message));
     }
     Ok(())

@@ -8,15 +8,14 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use regent_archive::restore::check_position;
 use regent_archive::{Log, Progress, replay as log_files};
-use regent_core::{EngineKind, MemberId, Position};
+use regent_core::{EngineKind, Position};
 use regent_engine::temporary::Handover;
 use regent_engine::{EngineError, FailedTransaction, Fault, PasswordReset, Secret, Status, TemporaryOps};
-use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use tokio::time::{Instant, sleep};
 use watch::{ReplayMonitor, ReplayState, STALL_TIMEOUT};
 
-use super::logins;
+use super::logins::{Accounts, CarriedOver};
 use super::unreplayable::{ReplayStopped, skip_warning};
 use crate::copy_start::{exit_output, start_copy};
 use crate::progress::ProgressReport;
@@ -55,8 +54,7 @@ pub(super) struct Replay<'a> {
     pub(super) password: &'a Secret,
     /// `false` for a copy that is only read.
     pub(super) will_serve: bool,
-    /// The running member from which the accounts then take their current passwords.
-    pub(super) live_member: Option<(&'a Config, MemberId)>,
+    pub(super) accounts: &'a Accounts,
     /// PostgreSQL continues on a timeline above this one.
     pub(super) above_timeline: u32,
     /// The transactions that are left out if they fail.
@@ -116,14 +114,8 @@ impl Replay<'_> {
 
     /// Brings the accounts up to date, and stops the server. Returns the notes for the operator.
     async fn hand_over(&self, server: &TemporaryServer, ops: &dyn TemporaryOps) -> anyhow::Result<Vec<String>> {
-        let (mut notes, mut password) = (Vec::new(), self.password.clone());
-        if let Some(member) = self.live_member {
-            let carried = logins::carry_over(member, server).await?;
-            notes = carried.notes;
-            if carried.is_complete {
-                password = Secret::new(NO_ACCOUNT);
-            }
-        }
+        let CarriedOver { is_complete, mut notes } = self.accounts.apply(server.engine().user_accounts()).await?;
+        let password = if is_complete { Secret::new(NO_ACCOUNT) } else { self.password.clone() };
         notes.extend(ops.hand_over(self.handover, FINISH_TIMEOUT).await?);
         let must_reset = self.may_have_replaced_passwords(server).await;
         server.stop().await?;

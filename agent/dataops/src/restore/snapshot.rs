@@ -34,6 +34,7 @@ use regent_supervisor::protocol::{Job, Rpc};
 use regent_sys::file::with_suffix;
 use tokio::time::{sleep, timeout};
 
+use super::logins::Accounts;
 use super::replay::{self, OnInterrupt, Restored};
 use super::rollback::remove;
 use super::target::check_version;
@@ -163,7 +164,9 @@ async fn bootstrap(args: &Args) -> anyhow::Result<()> {
     let (bytes, spare_bytes) = (copy_size(data, config.engine)?, SpaceBudget::of(data, &[])?.remaining_after(0) / 2);
     let config = ReplaySizing { has_live_server: false, bytes, spare_bytes }.configure(&config);
     let server = TemporaryServer::open(&config, me, data, "v").await.context("cannot start a server on the volume")?;
+    let predecessor = regent_archive::layout::split_history_id(&journal.mark.founding).0.to_owned();
     let position = recover(args, &config, &server, journal, &app_password(&config, me)?).await?;
+    crate::repository::related::write_predecessor(data, predecessor, false);
     println!("Bootstrapped from the snapshot: the database is at position {position}.");
     server.host().call_supervisor(Rpc::Run(Job::EndData), SHORT_TIMEOUT).await?;
     server.close().await?;
@@ -192,9 +195,11 @@ async fn recover(
     // Skip the replay if an interrupted attempt has already reached the target.
     let is_reached = journal.target_position.as_ref().is_some_and(|target| check_position(target, &copy.position).is_ok());
     let target = args.target_args().recovery_target()?.filter(|_| !is_reached);
+    let accounts = if super::bootstrap::Choice::read().is_some() { Accounts::OfNewDatabase } else { Accounts::AsRestored };
     let Some(target) = target else {
         copy.ops.finish_replay(server.host(), &copy.position, LONG_TIMEOUT).await?;
-        let notes = copy.ops.hand_over(&Handover::default(), LONG_TIMEOUT).await?;
+        let mut notes = accounts.apply(server.engine().user_accounts()).await?.notes;
+        notes.extend(copy.ops.hand_over(&Handover::default(), LONG_TIMEOUT).await?);
         server.stop().await?;
         log_files::remove_identity(data)?;
         return Ok(Restored { position: copy.position, skipped: Vec::new(), notes, download: Duration::ZERO }.print_notes());
@@ -225,7 +230,7 @@ async fn recover(
         on_interrupt: OnInterrupt::Resume,
         password,
         will_serve: true,
-        live_member: None,
+        accounts: &accounts,
         above_timeline: 0,
         skippable: &[],
         handover: &handover,

@@ -15,6 +15,7 @@ use regent_supervisor::protocol::{Job, Rpc, RpcReply, Tool};
 use regent_sys::file::with_suffix;
 use regent_sys::fs;
 
+use super::logins::Accounts;
 use super::plan::RestorePlan;
 use super::replay::{self, OnInterrupt, Replay, Restored};
 use super::rollback::{RollbackData, remove};
@@ -40,8 +41,7 @@ pub(super) struct TargetDir {
     rollback: Option<RollbackData>,
     /// Set if a live database runs alongside the restore.
     budget: Option<SpaceBudget>,
-    /// Set if the restored data will replace those of this running member.
-    replaces: Option<MemberId>,
+    accounts: Accounts,
     disable_events: bool,
     tablespace_mappings: Vec<Mapping>,
 }
@@ -91,7 +91,7 @@ pub(super) async fn check(config: &Config, plan: &RestorePlan, args: &Args) -> a
         data_dir: data,
         rollback: rollback_data,
         budget: None,
-        replaces: None,
+        accounts: Accounts::AsRestored,
         disable_events: hold_events,
         tablespace_mappings: mappings,
     })
@@ -109,14 +109,19 @@ impl TargetDir {
             log_dir: with_suffix(data, ".log"),
             rollback: None,
             budget: Some(budget),
-            replaces: None,
+            accounts: Accounts::AsRestored,
             disable_events: false,
             tablespace_mappings: Vec::new(),
         }
     }
 
-    pub(super) fn replacing(self, me: MemberId, disable_events: bool) -> Self {
-        Self { replaces: Some(me), disable_events, ..self }
+    /// For data that will replace those of this running member.
+    pub(super) fn replacing(self, config: &Config, disable_events: bool) -> Self {
+        Self { accounts: Accounts::Live(Box::new(config.clone())), disable_events, ..self }
+    }
+
+    pub(super) fn with_accounts(self, accounts: Accounts) -> Self {
+        Self { accounts, ..self }
     }
 
     /// Restores the backup, and leaves the server stopped. After a failure the data directory is empty.
@@ -195,8 +200,8 @@ impl TargetDir {
             log: &log,
             on_interrupt: OnInterrupt::Restart,
             password,
-            will_serve: self.budget.is_none() || self.replaces.is_some(),
-            live_member: self.replaces.map(|me| (config, me)),
+            will_serve: self.budget.is_none() || matches!(self.accounts, Accounts::Live(_)),
+            accounts: &self.accounts,
             above_timeline: plan.max_reserved_timeline,
             skippable: &plan.skippable,
             handover: &handover,

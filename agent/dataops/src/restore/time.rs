@@ -21,7 +21,7 @@ const FORMATS: [&str; 8] = [
 
 /// # Errors
 /// The time is invalid or ambiguous.
-pub(super) fn parse(text: &str) -> anyhow::Result<Timestamp> {
+pub(crate) fn parse(text: &str) -> anyhow::Result<Timestamp> {
     let text = text.trim();
     let unix = |seconds: &str| Timestamp::from_duration(format!("PT{seconds}S").parse().ok()?).ok();
     if let Some(time) = text.parse().ok().or_else(|| text.strip_prefix('@').and_then(unix)) {

@@ -2,19 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use super::{Grants, Record, user_key};
 
 const DIFFERENCES_MAX: usize = 30;
 
 /// A server's accounts, without Regent's own. It has no `Debug`, because it holds password hashes.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct AccountList {
     /// By user name, which covers all hosts on MySQL and MariaDB.
     accounts: BTreeMap<String, Account>,
     declared: BTreeMap<String, Record>,
 }
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Account {
     logins: BTreeSet<String>,
     privileges: BTreeSet<String>,
@@ -37,6 +39,17 @@ impl AccountList {
     /// The users that Regent has created for a `Database`, including removed ones.
     pub fn declared(&self) -> impl Iterator<Item = &str> {
         self.declared.keys().map(String::as_str)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.accounts.is_empty()
+    }
+
+    /// Whether the account exists here, and differs from that of `current` in a password or in its lock.
+    pub(super) fn has_other_login(&self, current: &Self, name: &str) -> bool {
+        let logins = |list: &Self, name: &str| list.accounts.get(name).map(|account| account.logins.clone());
+        let differs = |name: &str| logins(self, name) != logins(current, name);
+        self.accounts.contains_key(name) && (differs(name) || differs(&format!("{name}_2")))
     }
 
     /// The declared users that have been removed since, or have lost a grant. The controller unlocks those that it still

@@ -27,11 +27,11 @@ impl Reconciler<'_> {
         let (key, (grants, problem)) = (user_key(&user.name), self.desired_grants(user).await?);
         let mut record = self.records.get(&key).cloned().unwrap_or_default();
         let is_current = record.digest == self.digest(user, &grants).await?;
-        if !is_current {
+        if !is_current && !user.keeps_password {
             let login = self.set_password(user, &record).await?;
             (record.login, record.old_until) = (login.user, login.old_until);
         }
-        (outcome.login, outcome.old_until) = (Some(record.login.clone()), record.old_until);
+        (outcome.login, outcome.old_until) = (Some(record.login.clone()).filter(|_| !user.keeps_password), record.old_until);
         if !is_current {
             // Record new grants before they exist, so that a later run can revoke them after an interruption.
             (record.granted, record.digest) = (record.granted.union(&grants), String::new());
@@ -75,9 +75,10 @@ impl Reconciler<'_> {
             return Ok(Login { user: user.name.clone(), old_until: None, is_new: true });
         }
         let keep_until = match user.previous_password {
-            Some(_) => Some(self.now.saturating_add(user.keep_s)),
+            // A user that was locked or is new has no password that should stay valid.
+            Some(_) if !record.digest.is_empty() => Some(self.now.saturating_add(user.keep_s)),
             // A changed grant must not end a running grace period.
-            None => record.old_until,
+            _ => record.old_until,
         };
         let keep_until = keep_until.filter(|until| *until > self.now);
         match self.rotate(user, &user.password, keep_until).await {

@@ -7,7 +7,8 @@ use async_trait::async_trait;
 use tokio::sync::MutexGuard;
 
 use super::Mariadb;
-use crate::declared::AccountList;
+use crate::Secret;
+use crate::declared::{AccountChanges, AccountList};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::declared;
 use crate::mysql_family::session::{Call, Row, Session, literal};
@@ -70,6 +71,26 @@ impl UserAccounts for Mariadb {
             literal(account)
         );
         self.import_passwords(&StoredPasswords::new(account, [lock].into_iter()), deadline).await
+    }
+
+    async fn revoke_restored_passwords(&self, account: &str, deadline: Duration) -> Result<(), EngineError> {
+        let revoke = format!(
+            "UPDATE mysql.global_priv SET Priv = JSON_MERGE_PATCH(Priv, JSON_OBJECT('plugin', '{PLUGIN}', \
+             'authentication_string', '{}', 'auth_or', NULL, '{OLD_PASSWORD_KEY}', NULL)) WHERE User = {}",
+            native_hash(user_accounts::random_password().reveal()),
+            literal(account)
+        );
+        self.import_passwords(&StoredPasswords::new(account, [revoke].into_iter()), deadline).await
+    }
+
+    async fn change_before_promotion(&self, changes: &AccountChanges<'_>, deadline: Duration) -> Result<(), EngineError> {
+        let (applied, flush) = (changes.apply(self).await, ["FLUSH LOCAL PRIVILEGES".to_owned()]);
+        applied.and(self.import_passwords(&StoredPasswords::new("", flush.into_iter()), deadline).await)
+    }
+
+    async fn has_other_password(&self, account: &str, password: &Secret, deadline: Duration) -> Result<bool, EngineError> {
+        let accounts = self.accounts_where(&format!("User = {}", literal(account)), &Call::new(COPY_ACTION, deadline)).await?;
+        Ok(accounts.iter().any(|account| account.text("stored") != native_hash(password.reveal())))
     }
 
     async fn renew_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {

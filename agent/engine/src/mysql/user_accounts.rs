@@ -5,7 +5,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::{Mysql, hash};
-use crate::declared::AccountList;
+use crate::Secret;
+use crate::declared::{AccountChanges, AccountList};
 use crate::error::EngineError;
 use crate::mysql_family::declared;
 use crate::mysql_family::session::{Call, Row, literal};
@@ -16,6 +17,8 @@ use crate::user_accounts::{
 
 /// The account attribute with the old password's expiry, in Unix seconds.
 const EXPIRY_KEY: &str = "regent_old_password_until";
+/// The hash that MySQL gives its own system accounts. No password has it.
+const UNUSABLE_HASH: &str = "$A$005$THISISACOMBINATIONOFINVALIDSALTANDPASSWORDTHATMUSTNEVERBRBEUSED";
 
 fn account_columns() -> String {
     format!(
@@ -70,6 +73,27 @@ impl UserAccounts for Mysql {
     async fn lock_restored_account(&self, account: &str, deadline: Duration) -> Result<(), EngineError> {
         let lock = format!("UPDATE mysql.user SET account_locked = 'Y' WHERE user = {}", literal(account));
         self.import_passwords(&StoredPasswords::new(account, [lock].into_iter()), deadline).await
+    }
+
+    async fn revoke_restored_passwords(&self, account: &str, deadline: Duration) -> Result<(), EngineError> {
+        let revoke = format!(
+            "UPDATE mysql.user SET plugin = 'caching_sha2_password', authentication_string = '{UNUSABLE_HASH}', \
+             user_attributes = JSON_REMOVE(user_attributes, '$.additional_password', '$.metadata.{EXPIRY_KEY}') WHERE user = {}",
+            literal(account)
+        );
+        self.import_passwords(&StoredPasswords::new(account, [revoke].into_iter()), deadline).await
+    }
+
+    async fn change_before_promotion(&self, changes: &AccountChanges<'_>, deadline: Duration) -> Result<(), EngineError> {
+        let (applied, flush) = (changes.apply(self).await, ["FLUSH LOCAL PRIVILEGES".to_owned()]);
+        applied.and(self.import_passwords(&StoredPasswords::new("", flush.into_iter()), deadline).await)
+    }
+
+    async fn has_other_password(&self, account: &str, password: &Secret, deadline: Duration) -> Result<bool, EngineError> {
+        let call = Call::new(COPY_ACTION, deadline);
+        let sql = format!("SELECT {} FROM mysql.user u WHERE user = {}", account_columns(), literal(account));
+        let accounts = self.unlogged.lock(&call).await?.rows(&call, &sql).await?;
+        Ok(accounts.iter().any(|account| has_password(account, password.reveal()) != Ok(true)))
     }
 
     async fn renew_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {

@@ -141,6 +141,10 @@ impl Administration for Postgres {
         Ok(tables)
     }
 
+    async fn relations(&self, deadline: Duration) -> Result<Vec<crate::traits::Relation>, EngineError> {
+        super::relations::list(self.status.target(), Call::new("list the tables", deadline)).await
+    }
+
     async fn kill_session(&self, id: u64, deadline: Duration) -> Result<bool, EngineError> {
         let sql = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \

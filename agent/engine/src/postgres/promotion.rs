@@ -154,7 +154,7 @@ fn ignore_wraparound(result: Result<(), EngineError>) -> Result<(), EngineError>
     }
 }
 
-async fn leave_recovery(session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
+pub(super) async fn leave_recovery(session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
     let call = session.call();
     let mut retry_at = Instant::now();
     loop {

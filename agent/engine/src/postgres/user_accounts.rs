@@ -11,7 +11,8 @@ use ring::{digest, hmac, pbkdf2};
 
 use super::session::{Call, Row, SessionGuard, identifier, literal};
 use super::{Postgres, declared};
-use crate::declared::AccountList;
+use crate::Secret;
+use crate::declared::{AccountChanges, AccountList};
 use crate::error::EngineError;
 use crate::user_accounts;
 use crate::user_accounts::{
@@ -137,6 +138,23 @@ impl UserAccounts for Postgres {
 
     async fn lock_restored_account(&self, account: &str, deadline: Duration) -> Result<(), EngineError> {
         declared::lock_logins(&mut self.control.lock(Call::new(COPY_ACTION, deadline)).await?, account).await
+    }
+
+    async fn revoke_restored_passwords(&self, account: &str, deadline: Duration) -> Result<(), EngineError> {
+        self.lock_restored_account(account, deadline).await
+    }
+
+    async fn change_before_promotion(&self, changes: &AccountChanges<'_>, deadline: Duration) -> Result<(), EngineError> {
+        // A standby cannot write. Clients stay locked out until the promotion proper.
+        super::promotion::leave_recovery(&mut self.control.lock(Call::new(COPY_ACTION, deadline)).await?).await?;
+        changes.apply(self).await
+    }
+
+    async fn has_other_password(&self, account: &str, password: &Secret, deadline: Duration) -> Result<bool, EngineError> {
+        let mut session = self.status.target().connect(Call::new(COPY_ACTION, deadline)).await?;
+        let rows = session.rows(&roles_sql(account, &format!("{account}{SECOND_ROLE_SUFFIX}"), 0)).await?;
+        let roles = rows.iter().map(|row| parse_role(row, password.reveal())).filter(|role| role.can_login);
+        Ok(roles.max_by_key(|role| role.expires_at.unwrap_or(u64::MAX)).is_some_and(|newest| !newest.has_requested_password))
     }
 }
 

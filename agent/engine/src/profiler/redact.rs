@@ -61,6 +61,12 @@ impl Statement {
     }
 }
 
+impl From<Statement> for String {
+    fn from(statement: Statement) -> Self {
+        statement.0.into()
+    }
+}
+
 /// The first token and its length. `None` at the end, or if it is ambiguous.
 fn next_token(engine: EngineKind, sql: &str) -> Option<(Token, usize)> {
     let (bytes, is_postgres) = (sql.as_bytes(), engine == EngineKind::Postgres);

@@ -12,6 +12,17 @@ use crate::{EngineError, Host};
 /// Database parameters by their canonical name.
 pub type Parameters = BTreeMap<String, String>;
 
+/// PostgreSQL: the numbers by which the WAL refers to a table. A database itself has the file and OID 0.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
+pub struct Relation {
+    pub database: u32,
+    pub oid: u32,
+    pub file: u32,
+    /// `None` for a TOAST table or a system catalog.
+    pub table: Option<regent_core::verify::Table>,
+}
+
 #[async_trait]
 pub trait Administration: Send + Sync {
     /// Has the server's binary validate a complete configuration, as the server's user. The server need not run, and nothing
@@ -53,6 +64,11 @@ pub trait Administration: Send + Sync {
 
     /// Tables with rows that a restart of this primary would discard.
     async fn unlogged_tables(&self, _deadline: Duration) -> Result<Vec<String>, EngineError> {
+        Ok(Vec::new())
+    }
+
+    /// The logged tables of all databases, up to a limit. Empty unless the engine's log lacks their names.
+    async fn relations(&self, _deadline: Duration) -> Result<Vec<Relation>, EngineError> {
         Ok(Vec::new())
     }
 

@@ -23,6 +23,15 @@ impl Config {
         self.own_entry().is_some()
     }
 
+    /// The superuser and the application's accounts, as far as they are configured.
+    pub fn configured_accounts(&self) -> Vec<String> {
+        let Some(database) = &self.database else { return Vec::new() };
+        let superuser = database.root_password_file.as_ref().map(|_| regent_engine::superuser(self.engine));
+        let others = database.application.iter().flat_map(|application| application.owner.iter().chain(&application.reader));
+        let application = database.application.as_ref().map(|application| application.user.as_str());
+        others.map(|other| other.user.as_str()).chain(application).chain(superuser).map(str::to_owned).collect()
+    }
+
     /// This member's record for the cluster state. The `member` section overrides its entry in `members`.
     pub fn own_info(&self) -> MemberInfo {
         let entry = self.own_entry();

@@ -7,6 +7,7 @@
 //!
 //! The operation's record in Raft decides whether it may go on. The member's job file has what only this member needs to resume.
 
+pub(crate) mod accounts;
 mod archiver;
 mod job;
 mod run;

@@ -139,6 +139,7 @@ async fn run_agent(
     let standby = engine.as_ref().and_then(|engine| standby::Standby::start(&shared, engine));
     let records = spawn_record_writer(records, &shared, record.clone());
     let (state_tx, state_rx) = watch::channel(Arc::clone(&consensus.state().borrow().state));
+    crate::task::spawn(crate::data::drill::serve(Arc::clone(&shared)));
     if let Some(engine) = &engine {
         crate::server::verify::start(&shared, engine.as_ref(), state_rx.clone());
         crate::warming::start(&shared, engine);

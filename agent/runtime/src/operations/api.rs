@@ -9,9 +9,11 @@ use regent_access::{HOST_PROOF, NamedToken, is_host_proof};
 use regent_api::{ActError, Backend, ProxySessions};
 use regent_core::configuration::{Change, Configuration, MASK, Values, secret_id, section};
 use regent_core::operation::Kind;
+use regent_core::task::Task;
 use regent_core::{Reason, declared};
 use regent_engine::traits::Administration;
 use regent_node::config::policy;
+use regent_node::state::sockets;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
@@ -189,6 +191,21 @@ impl regent_api::Operations for OperationsApi {
         UnixStream::connect(&socket)
             .await
             .map_err(|error| ActError::Conflict(format!("cannot connect to {}: {error}", socket.display())))
+    }
+
+    async fn open_task(&self, mut body: Value) -> Result<UnixStream, ActError> {
+        let has_host_access = self.take_host_proof(&mut body);
+        let task: Task = parse(body)?;
+        task.arguments().map_err(ActError::Invalid)?;
+        if task.reveals_rows() && !has_host_access {
+            return Err(host_access_error("reading rows from the backups"));
+        }
+        sockets::call(&self.shared.exchange_dir, sockets::TASKS, &task).await.map_err(|error| {
+            ActError::Conflict(Reason::Unavailable.tag(format!(
+                "the archiver of {} takes no requests ({error}): it needs backups to be configured, and release 0.14 or later",
+                self.shared.name_of(self.shared.me)
+            )))
+        })
     }
 
     fn tokens(&self) -> Vec<NamedToken> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use regent_api::{ActError, NewPassword};
-use regent_core::declared::Declaration;
+use regent_core::declared::{Declaration, Outcomes};
 use regent_core::replies::PasswordChanged;
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{Fault, Secret};
@@ -34,11 +34,20 @@ pub(crate) struct UserAccounts {
     declaring: Mutex<()>,
     /// The configured password file of each account. Accounts start with these passwords, also after a restore.
     password_files: OnceLock<Vec<(String, PathBuf)>>,
+    configured: OnceLock<Vec<String>>,
+}
+
+impl UserAccounts {
+    /// The superuser, and the application's accounts.
+    pub(crate) fn configured(&self) -> &[String] {
+        self.configured.get().map_or(&[], Vec::as_slice)
+    }
 }
 
 /// Spawns the task that expires old passwords on whichever member is primary at that time.
 pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, config: &Config) {
     let _once = shared.accounts.password_files.set(password_files(config));
+    let _once = shared.accounts.configured.set(config.configured_accounts());
     let _once = shared.accounts.engine.set(Arc::clone(engine));
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
     crate::task::spawn(async move {
@@ -87,6 +96,9 @@ fn primary_engine(shared: &Shared) -> Result<&Arc<dyn DatabaseEngine>, ActError>
 
 /// Applies the users and databases of a `Database`.
 pub(crate) async fn declare(shared: &Shared, declaration: Declaration) -> Result<Value, ActError> {
+    if declaration.only_compare {
+        return compare_passwords(shared, declaration).await;
+    }
     let unsupported = || ActError::Conflict("this engine has no declared objects".to_owned());
     let objects = primary_engine(shared)?.declared_objects().ok_or_else(unsupported)?;
     let _one_at_a_time =
@@ -96,6 +108,16 @@ pub(crate) async fn declare(shared: &Shared, declaration: Declaration) -> Result
     // Even a partly applied entry may have an old password to expire.
     if outcomes.users.values().any(|user| user.old_until > Some(now())) {
         shared.accounts.changed.notify_one();
+    }
+    Ok(json!(outcomes))
+}
+
+async fn compare_passwords(shared: &Shared, declaration: Declaration) -> Result<Value, ActError> {
+    let engine = shared.accounts.engine.get().ok_or_else(|| ActError::Conflict("a witness has no accounts".to_owned()))?;
+    let mut outcomes = Outcomes::default();
+    for user in declaration.users {
+        let differs = engine.user_accounts().has_other_password(&user.name, &Secret::new(user.password), SQL_TIMEOUT).await;
+        outcomes.outdated.extend(differs.map_err(|error| ActError::NotReady(error.to_string()))?.then_some(user.name));
     }
     Ok(json!(outcomes))
 }

@@ -27,6 +27,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use crate::data::restore::accounts as restored_accounts;
 use crate::data::upgrade;
 use crate::shared::Shared;
 
@@ -112,6 +113,7 @@ impl Executor {
             Op::Stop => self.apply_and_stop().await,
             Op::Admit => self.engine.admit_clients(true, self.timeout()).await.map(|()| OpOutcome::Done),
             Op::TakeIn { now: current, life: target, new } => {
+                Box::pin(restored_accounts::save(&self.shared, &*self.engine, target)).await;
                 Ok(self.swap_data(Job::TakeIn { now: current, life: target, new }).await)
             }
             Op::Reclone { donor, rewind } => {
@@ -128,6 +130,7 @@ impl Executor {
             recovery.skip_timeline_ids(self.shared.host(), next, deadline).await?;
         }
         self.give_up_unapplied(deadline).await?;
+        Box::pin(restored_accounts::apply(&self.shared, &*self.engine, deadline)).await?;
         self.engine.promote(&self.sync_rule(required_acks), deadline).await?;
         self.mark_data_dir();
         Ok(OpOutcome::Done)

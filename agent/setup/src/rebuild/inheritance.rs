@@ -145,7 +145,7 @@ impl Inheritance {
             (self.is_copy, "This copy takes no backups, sends no notifications and runs no scheduled events.".to_owned()),
             (!self.has_configuration, "The backups have no configuration: set it again with `regentctl config`.".to_owned()),
             (!tokens.is_empty(), format!("These API tokens stay valid: {}.", tokens.join(", "))),
-            (!self.is_latest, "The accounts are as at the recovery target: repeat later changes to them.".to_owned()),
+            (!self.is_latest, "Accounts that you made by hand are as at the recovery target: see the notes above.".to_owned()),
             (true, format!("The CA, the shared token and the superuser's password are new, and are in {ETC}.")),
         ];
         notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note).chain(self.missing_note()).collect()

@@ -133,7 +133,10 @@ pub(crate) fn status(agent_dir: &Path, exchange: &Path) -> Option<RestoreStatus>
     };
     // The archiver keeps the output of its last request only. An upgrade makes a second one.
     let is_superseded = job.finished && upgrade.is_none() && RestoreResult::outcome(exchange, job.id).is_none();
-    let output = if is_superseded { String::new() } else { RestoreResult::output(exchange) };
+    let mut output = if is_superseded { String::new() } else { RestoreResult::output(exchange) };
+    let notes = if job.swapped_ms.is_some() { super::accounts::notes(agent_dir) } else { String::new() };
+    let new_notes: Vec<&str> = notes.lines().filter(|note| !output.contains(note)).collect();
+    output.extend(new_notes.into_iter().map(|note| format!("\n{note}")));
     let (doing, rehearsal) = (doing.to_owned(), backup_status::rehearsal(exchange));
     let id = job.id.to_string();
     let RestoreJob { target, finished: over, error, ended_ms, .. } = job;
