@@ -74,6 +74,10 @@ done
 
 # What an earlier run has left: its volumes too.
 "$helm" uninstall demo -n "$space" --wait --timeout 600s >/dev/null 2>&1 || true
+for left in $(kubectl -n "$space" get databases -o name 2>/dev/null); do
+  kubectl -n "$space" patch "$left" --type merge -p '{"spec":{"protected":false}}' >/dev/null
+  kubectl -n "$space" delete "$left" >/dev/null
+done
 kubectl delete namespace "$space" --ignore-not-found --timeout=600s >/dev/null
 "$here/volumes.sh" reset --name "$name"
 

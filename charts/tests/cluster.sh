@@ -23,6 +23,8 @@ end() {
     "$root/chaos/kube/down.sh" --name "$mine" >/dev/null 2>&1 || true
   else
     "$helm" uninstall "$release" -n "$system" >/dev/null 2>&1 || true
+    kubectl -n "$databases" get databases -o name 2>/dev/null |
+      xargs -r kubectl -n "$databases" patch --type merge -p '{"spec":{"protected":false}}' >/dev/null 2>&1 || true
     kubectl delete namespace "$system" "$databases" regent-test-restricted --wait=false --ignore-not-found >/dev/null 2>&1 || true
   fi
   rm -rf "$workspace"

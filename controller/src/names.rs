@@ -130,6 +130,11 @@ impl ClusterName {
         format!("{}-regent", self.0)
     }
 
+    /// The Secret that tells a Database's first pod what to do about earlier backups.
+    pub(crate) fn bootstrap(&self) -> String {
+        format!("{self}-bootstrap")
+    }
+
     /// Role and binding of the agents.
     #[must_use]
     pub fn agent_role(&self) -> String {

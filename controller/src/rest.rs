@@ -312,7 +312,9 @@ impl Caller {
         field: &str,
     ) -> Result<Reply, Problem> {
         let to = body.get("to").and_then(Value::as_str).unwrap_or_default();
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b" .:+-".contains(&byte);
+        let is_allowed = |byte: u8| {
+            byte.is_ascii_alphanumeric() || b" .:+-".contains(&byte) || annotation == RESTORE && b"/_@".contains(&byte)
+        };
         if body.len() != 1 || to.is_empty() || to.len() > 100 || !to.bytes().all(is_allowed) {
             let detail = "the body must have only the field `to`, without invalid characters";
             return Err(Problem::new(StatusCode::BAD_REQUEST, detail, "send {\"to\": …}"));

@@ -44,6 +44,8 @@ spec:
         variables.kind == 'persistentvolumeclaims' && variables.marks && has(object.metadata.labels) &&
         'regent.dev/cluster' in object.metadata.labels && [[object, oldObject], [oldObject, object]].all(pair,
         pair[0].metadata.?annotations.orValue({}).all(key, key == 'regent.dev/data' ||
+        (!(key in oldObject.metadata.?annotations.orValue({})) &&
+        key in ['argocd.argoproj.io/sync-options', 'argocd.argoproj.io/compare-options', 'kustomize.toolkit.fluxcd.io/prune']) ||
         pair[1].metadata.?annotations[?key] == pair[0].metadata.?annotations[?key]))
     # The first member of a database that begins with a snapshot.
     - name: begins

@@ -279,7 +279,7 @@ spec:
   policyName: {{ $name }}-disposal
   validationActions: [Deny]
 ---
-# A manifest that is deleted by mistake deletes no database. A namespace that goes takes its databases along.
+# A manifest that is deleted by mistake deletes no database. The exception keeps a namespace from terminating forever.
 # The policy outlives the release, as the databases do.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -307,5 +307,36 @@ metadata:
   annotations: { helm.sh/resource-policy: keep }
 spec:
   policyName: {{ $name }}-protected
+  validationActions: [Deny]
+---
+# Each Database of the namespace is a parameter. Errors are ignored, or no namespace could be deleted once the CRD is gone.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}-protected-namespace
+  labels: {{- $labels | nindent 4 }}
+  annotations: { helm.sh/resource-policy: keep }
+spec:
+  failurePolicy: Ignore
+  paramKind: { apiVersion: regent.dev/v1alpha1, kind: Database }
+  matchConstraints:
+    resourceRules:
+      - { apiGroups: [""], apiVersions: [v1], operations: [DELETE], resources: [namespaces] }
+  validations:
+    - expression: "!params.spec.protected || has(oldObject.metadata.deletionTimestamp)"
+      messageExpression: >-
+        "its database " + params.metadata.name + " is protected: kubectl -n " + oldObject.metadata.name + " patch database " +
+        params.metadata.name + " --type merge -p '{\"spec\":{\"protected\":false}}' lets it go"
+      reason: Forbidden
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $name }}-protected-namespace
+  labels: {{- $labels | nindent 4 }}
+  annotations: { helm.sh/resource-policy: keep }
+spec:
+  policyName: {{ $name }}-protected-namespace
+  paramRef: { selector: {}, parameterNotFoundAction: Allow }
   validationActions: [Deny]
 {{- end }}

@@ -179,6 +179,7 @@ refused "and changes none" forbidden as regent-view DELETE "$kinds/databases/sho
 allowed "an editor creates them" eventually as regent-edit POST "$kinds/databases?$dry" "$(database more)"
 refused "and reads no password" forbidden as regent-edit GET "$core/secrets/c-regent"
 allowed "an admin reads connection Secrets" eventually as regent-admin GET "$core/secrets/c-regent"
+refused "a namespace with a protected database is not deleted" "is protected: kubectl" eventually as admin DELETE "/api/v1/namespaces/$databases?$dry"
 refused "a database that is protected is not deleted" "is protected: kubectl" eventually as admin DELETE "$kinds/databases/shop"
 
 # What a person may lay over the pods, who may make databases and no pods.

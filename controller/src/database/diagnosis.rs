@@ -41,6 +41,9 @@ fn of_pod(pod: &Pod, mount_errors: &[Event], now: Timestamp) -> Option<Problem> 
         let node = spec.node_name.as_deref().unwrap_or_default();
         (NODE_WAIT, format!("pod {name} is on the node {node}, which is not ready: repair the node, or delete it if it is lost"))
     } else if let Some(message) = pod_problem(std::slice::from_ref(pod)) {
+        let restore =
+            super::platform::bootstrap::failure(pod).map(|cause| format!("pod {name} cannot create the database: {cause}"));
+        let message = restore.unwrap_or(message);
         (if spec.node_name.is_some() { RETRY_WAIT } else { NODE_WAIT }, message)
     } else {
         let is_mounted = condition("PodReadyToStartContainers").is_some_and(|ready| ready.status == "True");

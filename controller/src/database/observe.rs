@@ -43,6 +43,7 @@ pub(super) struct LiveObjects {
     set: serde_json::Value,
     /// Without the witness's.
     pub(super) pods: Vec<Pod>,
+    pub(super) claims: Vec<PersistentVolumeClaim>,
     pub(super) cluster_secret: Option<Secret>,
     /// Read only while a pod is pending.
     pub(super) mount_errors: Vec<Event>,
@@ -199,7 +200,8 @@ impl<'a> Observer<'a> {
             trouble: problem,
         };
         let mount_errors = self.mount_errors(&pods).await;
-        Ok((observed, agents, LiveObjects { set: live_set, pods, cluster_secret: secret, mount_errors }))
+        claims.retain(|claim| Claim::of(claim, name).is_some());
+        Ok((observed, agents, LiveObjects { set: live_set, pods, claims, cluster_secret: secret, mount_errors }))
     }
 
     /// Only Events show why a volume cannot be mounted. They are read on a best-effort basis.

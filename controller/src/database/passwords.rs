@@ -86,8 +86,9 @@ fn account_step(database: &Database, cluster: &ClusterName, observed: &ObservedS
     }
     if creds.is_none() && starts_empty(database, observed) && account != Account::Application {
         // Publish the Secret now: the first server creates the account from it, and applications may be waiting for it.
-        let user = account.user().to_owned();
-        return publish(&Credentials { user, password: generated, asked: request.to_owned(), ..Credentials::default() });
+        // With backups, the first pod may restore them instead. The password is then still to be set.
+        let (user, next) = (account.user().to_owned(), database.backup_config().map(|_| generated.clone()));
+        return publish(&Credentials { user, password: generated, next, asked: request.to_owned(), ..Credentials::default() });
     }
     let Some(creds) = creds else {
         if account == Account::Application || recorded.is_some() {

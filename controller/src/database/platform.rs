@@ -7,10 +7,13 @@
 //! These fields have their own types, because programs construct the released `DatabaseSpec` and `DatabaseStatus`.
 
 mod accounts;
+pub(super) mod bootstrap;
 mod certificate;
+mod claims;
 mod declare;
 mod entries;
 mod network;
+mod outdated;
 mod placement;
 mod pod;
 pub(crate) mod promotion;
@@ -88,13 +91,16 @@ impl Platform<'_> {
     }
 
     /// Writes the Secrets that the pods need, and returns the Database to plan with.
-    pub(super) async fn prepare(&self, progress: &mut Progress) -> Database {
+    pub(super) async fn prepare(&self, stored: &PlatformStatus, progress: &mut Progress) -> Database {
         let site = Box::pin(self.prepare_site(progress)).await;
         progress.report(site);
         let certificate = Box::pin(self.copy_certificate()).await;
         progress.has_certificate = progress.report(certificate).is_some();
         progress.is_held |= self.is_new() && !progress.has_certificate;
+        let bootstrap = Box::pin(self.prepare_bootstrap(progress)).await;
+        progress.is_held |= progress.report(bootstrap).is_none() && self.is_new();
         Box::pin(self.prepare_logins(progress)).await;
+        Box::pin(self.compare_passwords(stored, progress)).await;
         let mut desired = pod::with_platform_fields(self.database, self.spec, self.live.template(), progress);
         super::proxy::set_max_lag(&mut desired, self.spec.proxy_reads.as_ref().map(|reads| reads.max_lag_seconds.unwrap_or(10)));
         desired
@@ -102,6 +108,7 @@ impl Platform<'_> {
 
     /// Adapts the plan before it runs.
     pub(super) fn adjust(&self, plan: &mut Plan, progress: &Progress) {
+        progress.keep_replicated_passwords(plan);
         if progress.has_imported {
             plan.steps.retain(|step| !matches!(step, Step::Publish(_) | Step::Renew { .. }));
         }
@@ -121,6 +128,7 @@ impl Platform<'_> {
         Box::pin(self.declare(progress)).await;
         progress.report_unavailable_passwords();
         let results = [
+            Box::pin(self.guard_claims()).await,
             Box::pin(self.allow_clients(&mut progress.status)).await,
             Box::pin(self.apply_services(&mut progress.status)).await,
             Box::pin(self.publish_site(progress)).await,

@@ -181,7 +181,7 @@ fn restore_annotation(database: &Database) -> Option<&str> {
 /// The annotation value for `target`, made unique by `id`.
 pub(crate) fn annotation_value(target: &str, id: &str) -> String {
     let value = format!("{target}/{id}");
-    // Add `id-` if the ID would be parsed as part of the target. For example, `before 705/abcdef12` reads as an LSN, and
+    // Add `id-` if the ID would be parsed as part of the target. For example, `before 705/ABCDEF12` reads as an LSN, and
     // `CET/Retry` as the name of a time zone.
     if parse_target(&value) == parse_target(target) { value } else { format!("{target}/id-{id}") }
 }
@@ -195,8 +195,7 @@ fn parse_target(request: &str) -> Option<RestoreAction> {
         "done" => Some(RestoreAction::Done),
         _ => match text.strip_prefix("before ") {
             Some(transaction) => {
-                // An LSN contains a slash itself: 0/1A2B3C4D.
-                let low = parts.next().filter(|low| low.len() > 4 && low.bytes().all(|byte| byte.is_ascii_hexdigit()));
+                let low = parts.next().filter(|low| is_lsn(transaction.trim(), low));
                 let low = low.map(|low| format!("/{low}")).unwrap_or_default();
                 Some(RestoreAction::Before(transaction.trim().to_owned() + &low))
             }
@@ -206,6 +205,15 @@ fn parse_target(request: &str) -> Option<RestoreAction> {
             }
         },
     }
+}
+
+/// Tells the LSN `0/1A2B3C4D` from a transaction ID with a suffix. PostgreSQL prints LSNs in upper case, and `initdb` uses up the
+/// first hundreds of IDs.
+fn is_lsn(high: &str, low: &str) -> bool {
+    const FIRST_USER_XID: u32 = 500;
+    let is_half = |text: &str| (1..=8).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let may_be_xid = high.parse::<u32>().is_ok_and(|number| number >= FIRST_USER_XID);
+    is_half(high) && is_half(low) && (!may_be_xid || low.len() > 4 && !low.contains(char::is_lowercase))
 }
 
 /// Strips the `/2` that makes a repeated value distinct. The slashes of `2026/11/21` and `Europe/Berlin` stay.
@@ -369,7 +377,7 @@ mod tests {
 
     #[test]
     fn request_id_never_changes_the_recovery_target() {
-        for (target, id) in [("before 705", "abcdef12"), ("2026-11-21 10:00:00 CET", "Retry"), ("latest", "7")] {
+        for (target, id) in [("before 705", "ABCDEF12"), ("2026-11-21 10:00:00 CET", "Retry"), ("latest", "7")] {
             assert_eq!(parse_target(&annotation_value(target, id)), parse_target(target), "{target}/{id}");
         }
         assert_eq!(annotation_value("before 705", "try-1"), "before 705/try-1");
@@ -381,6 +389,8 @@ mod tests {
             ("latest/2", Some(RestoreAction::Latest)),
             ("before 0-1-100", Some(RestoreAction::Before("0-1-100".to_owned()))),
             ("before 705/2", Some(RestoreAction::Before("705".to_owned()))),
+            ("before 705/abcdef12", Some(RestoreAction::Before("705".to_owned()))),
+            ("before 1/A0/2", Some(RestoreAction::Before("1/A0".to_owned()))),
             ("before 0/1A2B3C4D/2", Some(RestoreAction::Before("0/1A2B3C4D".to_owned()))),
             ("2026-11-21 10:00:00+01/again", Some(RestoreAction::At("2026-11-21 10:00:00+01".to_owned()))),
             ("2026/11/21 10:00:00 Europe/Berlin/2", Some(RestoreAction::At("2026/11/21 10:00:00 Europe/Berlin".to_owned()))),

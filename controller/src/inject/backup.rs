@@ -15,6 +15,8 @@ pub(crate) struct Backups {
     pub(crate) policy: Option<BackupPolicy>,
     /// The backup to bootstrap the cluster from.
     pub(crate) origin: Option<Origin>,
+    /// The cluster is a `Database`, whose controller keeps `ifBackupsExist` in the Secret `<cluster>-bootstrap`.
+    pub(crate) has_choice: bool,
 }
 
 /// A backup repository and its credentials.
@@ -63,7 +65,11 @@ const FROM: &str = "regent.dev/from";
 const FROM_SECRET: &str = "regent.dev/from-secret";
 const FROM_KEY: &str = "regent.dev/from-key-secret";
 
-pub(crate) const ANNOTATIONS: [&str; 14] = [
+pub(crate) const BOOTSTRAP_CHOICE: &str = "regent.dev/bootstrap-choice";
+/// The key of the choice in the Secret `<cluster>-bootstrap`.
+pub(crate) const CHOICE_KEY: &str = "choice";
+pub(crate) const ANNOTATIONS: [&str; 15] = [
+    BOOTSTRAP_CHOICE,
     STORE,
     SECRET,
     KEY,
@@ -121,7 +127,7 @@ pub(crate) fn parse(all: &BTreeMap<String, String>) -> Result<Backups, Refusal> 
             None
         }
     };
-    Ok(Backups { policy, origin })
+    Ok(Backups { policy, origin, has_choice: all.contains_key(BOOTSTRAP_CHOICE) })
 }
 
 /// Parses `snapshot:ID`, `snapshot:ID+URL` or `URL`.

@@ -22,15 +22,24 @@ use super::{agent, migration, notifications, older_image, resources, server_tls,
 /// Archives the WAL or binlog, and takes base backups.
 pub(crate) const ARCHIVE: &str = "regent-archive";
 /// Bootstraps the cluster from a backup, once.
-const RESTORE: &str = "regent-restore";
+pub(crate) const RESTORE: &str = "regent-restore";
 /// Bootstraps the cluster from the existing database on the volume, once.
 const ADOPT: &str = "regent-adopt";
 /// Undoes an adoption.
 pub(crate) const RETURN: &str = "regent-return";
 
 pub(crate) const RESERVED_CONTAINERS: [&str; 6] = [ARCHIVE, RESTORE, ADOPT, RETURN, snapshot::RESET_CONTAINER, older_image::NAME];
-pub(crate) const RESERVED_VOLUMES: [&str; 6] =
-    [PASSWORDS_VOLUME, "regent-backup-secret", "regent-backup-key", "regent-from-secret", "regent-from-key", older_image::NAME];
+pub(crate) const RESERVED_VOLUMES: [&str; 7] = [
+    CHOICE_VOLUME,
+    PASSWORDS_VOLUME,
+    "regent-backup-secret",
+    "regent-backup-key",
+    "regent-from-secret",
+    "regent-from-key",
+    older_image::NAME,
+];
+const CHOICE_VOLUME: &str = "regent-bootstrap";
+const CHOICE_DIR: &str = "/etc/regent/bootstrap";
 /// Volume with only the database passwords of the cluster's Secret.
 pub(super) const PASSWORDS_VOLUME: &str = "regent-passwords";
 
@@ -67,6 +76,8 @@ pub(crate) fn add(spec: &mut Value, facts: &Facts) {
     }
     if let Some(origin) = &facts.backups.origin {
         add_restore_container(spec, facts, origin);
+    } else if let Some(policy) = facts.backups.policy.as_ref().filter(|_| facts.backups.has_choice && facts.adoption.is_none()) {
+        add_guard_container(spec, facts, policy);
     }
     let adopter = match facts.adoption {
         Some(Adoption::Adopt) => {
@@ -114,10 +125,7 @@ fn with_server_resources(mut helper: Value, spec: &Value, facts: &Facts) -> Valu
 
 fn add_archive_container(spec: &mut Value, facts: &Facts, policy: &BackupPolicy) {
     let mut access = RepoAccess::of(&policy.repo, "backup");
-    let mut settings = policy.settings.clone();
-    settings["store"] = json!(policy.repo.url);
-    settings["options_file"] = json!(access.options_path);
-    settings["key_file"] = json!(access.key_path);
+    let mut settings = access.settings(policy);
     if has_volume(spec, backup::SCRATCH_VOLUME) {
         settings["scratch"] = json!(backup::SCRATCH_DIR);
         access.mounts.push(json!({ "name": backup::SCRATCH_VOLUME, "mountPath": backup::SCRATCH_DIR }));
@@ -148,10 +156,29 @@ fn add_restore_container(spec: &mut Value, facts: &Facts, origin: &Origin) {
     command.extend(access.key_path.iter().flat_map(|key| ["--key", key]));
     command.extend(origin.target.iter().map(String::as_str));
     let helper = new_helper(spec, facts, RESTORE, &json!(command));
-    insert_helper(spec, with_server_resources(helper, spec, facts), access);
+    insert_restore_helper(spec, facts, helper, access);
     if let Some(id) = &origin.snapshot {
         snapshot::add_reset_container(spec, facts, id);
     }
+}
+
+/// Without `--from`, the restore container looks for backups of an earlier cluster of this name.
+fn add_guard_container(spec: &mut Value, facts: &Facts, policy: &BackupPolicy) {
+    let access = RepoAccess::of(&policy.repo, "from");
+    let mut helper = new_helper(spec, facts, RESTORE, &json!([REGENT_BINARY, "restore", "--kubernetes", "--founds", "--latest"]));
+    add_env(&mut helper, pod_env::BACKUP, &access.settings(policy).to_string());
+    insert_restore_helper(spec, facts, helper, access);
+}
+
+fn insert_restore_helper(spec: &mut Value, facts: &Facts, mut helper: Value, mut access: RepoAccess) {
+    if facts.backups.has_choice {
+        let items = json!([{ "key": backup::CHOICE_KEY, "path": backup::CHOICE_KEY }]);
+        let secret = json!({ "secretName": facts.cluster.bootstrap(), "defaultMode": 0o444, "items": items, "optional": true });
+        access.volumes.push(json!({ "name": CHOICE_VOLUME, "secret": secret }));
+        access.mounts.push(json!({ "name": CHOICE_VOLUME, "mountPath": CHOICE_DIR, "readOnly": true }));
+        add_env(&mut helper, pod_env::IF_BACKUPS_EXIST, &format!("{CHOICE_DIR}/{}", backup::CHOICE_KEY));
+    }
+    insert_helper(spec, with_server_resources(helper, spec, facts), access);
 }
 
 /// A container with the database's image and volumes, the agent's environment, and the agent's files that helpers may see.
@@ -271,6 +298,15 @@ impl RepoAccess {
             access.mounts.push(json!({ "name": backup::VOLUME, "mountPath": backup::MOUNT_PATH }));
         }
         access
+    }
+
+    /// The `backup` section of a container with this access.
+    fn settings(&self, policy: &BackupPolicy) -> Value {
+        let mut settings = policy.settings.clone();
+        settings["store"] = json!(policy.repo.url);
+        settings["options_file"] = json!(self.options_path);
+        settings["key_file"] = json!(self.key_path);
+        settings
     }
 
     /// Mounts a Secret and returns its path. The Secret is optional: without it backups fail visibly, but the database still

@@ -121,8 +121,10 @@ impl Platform<'_> {
         let mut published =
             imported.and_then(|peer| peer.credentials(user, request)).or_else(|| stored.clone()).unwrap_or_else(|| {
                 let password = own.clone().unwrap_or_else(new_password);
-                // Applications still use the password of a deleted Secret.
-                let was_deleted = progress.status.users.iter().any(|entry| entry.name == *user && entry.state == State::Ready);
+                // Applications still use the password of a deleted Secret, also if it went with an earlier Database on these volumes.
+                let is_resumed = self.observed.set.is_none() && !self.is_new() && self.database.spec.from.is_none();
+                let was_deleted =
+                    is_resumed || progress.status.users.iter().any(|entry| entry.name == *user && entry.state == State::Ready);
                 let next = was_deleted.then(|| password.clone());
                 Credentials { user: user.clone(), password, next, asked: request.to_owned(), ..Credentials::default() }
             });

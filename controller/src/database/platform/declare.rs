@@ -20,16 +20,19 @@ use crate::database::serving::writable_pod;
 /// The agent begins entries for 15 s, and a statement may take 20 s.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
-fn user(login: &Login) -> Value {
+fn user(login: &Login, is_outdated: bool) -> Value {
     let spec = &login.account.spec;
     let grants: Value = spec.grants.iter().map(|grant| (&grant.database, grant.access.as_str())).collect();
-    let previous = if login.published.is_edited() { &login.password } else { &login.published.password };
+    let previous = if login.published.is_edited() || is_outdated { &login.password } else { &login.published.password };
     let mut user = json!({
         "name": spec.name, "password": login.password, "grants": grants, "privileges": spec.privileges,
         "is_local": spec.name == EXPORTER,
     });
     if let Some(keep_s) = login.keep_s {
         (user["previous_password"], user["keep_s"]) = (json!(previous), json!(keep_s));
+    }
+    if is_outdated && login.password == login.published.password {
+        user["keeps_password"] = json!(true);
     }
     user
 }
@@ -61,26 +64,35 @@ impl Platform<'_> {
             for entry in status.users.iter_mut().filter(has_login).chain(&mut status.databases) {
                 (entry.state, entry.message) = (State::Standby, String::new());
             }
-        } else if let Some(pod) = self.observed.view.as_ref().and_then(writable_pod)
-            && !(status.users.is_empty() && status.databases.is_empty())
-        {
+        } else if let Some(pod) = self.observed.view.as_ref().and_then(writable_pod) {
+            // Even without entries, the server may have users from a restore or a promotion.
+            let has_entries = !(status.users.is_empty() && status.databases.is_empty());
             let result = self.apply_entries(pod, progress).await;
-            progress.report(result.map_err(|problem| problem.about("users and databases")));
+            progress
+                .report(result.or_else(|problem| if has_entries { Err(problem.about("users and databases")) } else { Ok(()) }));
         }
     }
 
     async fn apply_entries(&self, pod: &str, progress: &mut Progress) -> Result<(), Problem> {
+        let users: Value =
+            progress.logins.iter().map(|login| user(login, progress.is_outdated(&login.account.spec.name))).collect();
         let Progress { status, logins, problems, .. } = progress;
         let locks = removed(&status.users).map(|entry| Removal::LockUser(entry.name.clone()));
         let drops = removed(&status.databases).map(|entry| Removal::DropDatabase(entry.name.clone()));
         let databases = self.spec.databases.iter();
         let databases = databases.map(|each| json!({ "name": each.name, "owner": each.owner, "extensions": each.extensions }));
         let body = json!({
-            "users": logins.iter().map(user).collect::<Value>(),
+            "users": users,
             "databases": databases.collect::<Value>(),
             "removals": locks.chain(drops).collect::<Vec<_>>(),
         });
-        let outcomes = self.send(pod, body).await?;
+        let outcomes = self.send(pod, body).await?.ok_or_else(|| self.too_old(pod))?;
+        // The server's own record counts, because the status knows nothing of restored or replicated users.
+        let others: Vec<String> =
+            outcomes.other_users.iter().filter(|name| status.users.iter().all(|entry| entry.name != **name)).cloned().collect();
+        if !others.is_empty() {
+            self.send(pod, json!({ "removals": others.into_iter().map(Removal::LockUser).collect::<Vec<_>>() })).await?;
+        }
         for login in logins {
             let Some(Outcome { login: Some(user), old_until, .. }) = outcomes.users.get(&login.account.spec.name) else {
                 continue;
@@ -99,8 +111,16 @@ impl Platform<'_> {
         Ok(())
     }
 
-    /// An API token alone must not create an administrator, so the request also proves knowledge of the agent's password.
-    async fn send(&self, pod: &str, mut body: Value) -> Result<Outcomes, Problem> {
+    fn too_old(&self, pod: &str) -> Problem {
+        // A rolling update may be about to replace that agent.
+        let reason = if self.observed.set.as_ref().is_some_and(|set| set.rolled_out) { "EntryFailed" } else { "Changing" };
+        let remedy = "delete the pods one at a time, each once all copies are back";
+        Problem::new(reason, format!("the agent of pod {pod} is too old for them: {remedy}"))
+    }
+
+    /// An API token alone must not create an administrator, so the request also proves knowledge of the agent's password. Returns
+    /// `None` if the agent is too old for the request.
+    pub(super) async fn send(&self, pod: &str, mut body: Value) -> Result<Option<Outcomes>, Problem> {
         let passwords = self.live.cluster_secret.as_ref().and_then(|secret| secret_value(secret, "admin")).unwrap_or_default();
         body.sort_all_objects();
         body[HOST_PROOF] = json!(host_proof(passwords.lines().next().unwrap_or_default().trim_end(), &body.to_string()));
@@ -110,11 +130,7 @@ impl Platform<'_> {
         let reply = self.agents.send(pod, request, TIMEOUT).await.map_err(|error| failed(&error))?;
         match reply.status {
             StatusCode::OK => reply.json().map_err(|error| failed(&error)),
-            // A rolling update may be about to replace that agent.
-            StatusCode::NOT_FOUND if self.observed.set.as_ref().is_some_and(|set| set.rolled_out) => {
-                let remedy = "delete the pods one at a time, each once all copies are back";
-                Err(Problem::new("EntryFailed", format!("the agent of pod {pod} is too old for them: {remedy}")))
-            }
+            StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY => Ok(None),
             StatusCode::PAYLOAD_TOO_LARGE => Err(Problem::invalid("there are too many grants: the limit is 64 KiB".to_owned())),
             _ => Err(failed(&reply.json::<ErrorReply>().unwrap_or_default().error)),
         }

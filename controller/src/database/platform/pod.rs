@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 use super::accounts::EXPORTER;
 use super::spec::{Metrics, PlatformSpec};
-use super::{Progress, certificate};
+use super::{Progress, bootstrap, certificate};
 use crate::database::connection::fingerprint;
 use crate::database::kind::{Database, Engine};
 use crate::database::plan::name;
 use crate::database::{pod_merge, template};
-use crate::inject::{FIRST_MEMBER_ID, SOURCE_SECRET, TLS_SECRET};
+use crate::inject::{BOOTSTRAP_CHOICE, FIRST_MEMBER_ID, SOURCE_SECRET, TLS_SECRET};
 
 pub(super) const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// These annotations change with values that a container reads only when it starts.
@@ -25,6 +25,9 @@ pub(super) fn with_platform_fields(database: &Database, spec: &PlatformSpec, cur
     let limit = |cpu| json!({ "spec": { "containers": [{ "name": "database", "resources": { "limits": { "cpu": cpu } } }] } });
     let patches = [
         zone_spread(database, current),
+        // Only new databases get this, because it would replace the pods of others.
+        (current.is_null() && bootstrap::is_needed(database) || annotation(current, BOOTSTRAP_CHOICE).is_some())
+            .then(|| json!({ "metadata": { "annotations": { BOOTSTRAP_CHOICE: "true" } } })),
         spec.cpu_limit.as_ref().map(limit),
         (spec.tls.is_some() && has_certificate)
             .then(|| json!({ "metadata": { "annotations": { TLS_SECRET: certificate::secret_name(database) } } })),

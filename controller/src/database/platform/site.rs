@@ -40,16 +40,9 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// The password is pending, so that the controller sets it after a promotion even if the copy was outdated.
     pub(super) fn credentials(&self, account: &str, rotation_request: &str) -> Option<Credentials> {
         let (user, password) = self.accounts.get(account)?.clone();
-        Some(Credentials {
-            user,
-            next: Some(password.clone()),
-            password,
-            asked: rotation_request.to_owned(),
-            ..Credentials::default()
-        })
+        Some(Credentials { user, password, asked: rotation_request.to_owned(), ..Credentials::default() })
     }
 }
 

@@ -48,6 +48,11 @@ pub(crate) struct PlatformSpec {
     /// Set to {} to add the read-only port 6002 to NAME-proxy. It needs `proxy`. A change replaces the proxies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) proxy_reads: Option<ProxyReads>,
+    /// What a new Database does if `backup` has backups of an earlier one of its name: Stall, Restore or StartEmpty. Default:
+    /// Stall, unless the earlier one was deleted in this namespace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = ["Stall", "Restore", "StartEmpty"]))]
+    pub(super) if_backups_exist: Option<String>,
     /// Set to true to keep the Database controller from changing anything. Failover continues, and the status stays current.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) suspend: bool,

@@ -1,6 +1,6 @@
 //! The status fields of [`super`]. `kubectl explain` shows these comments.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Not;
 
 use schemars::JsonSchema;
@@ -98,4 +98,8 @@ pub(super) struct SiteStatus {
     pub(super) requested: String,
     /// The progress or outcome of that promotion.
     pub(super) message: String,
+    /// The accounts whose Secrets here lack the password that was replicated from the other site.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[schemars(with = "Vec<String>")]
+    pub(super) outdated_passwords: BTreeSet<String>,
 }
