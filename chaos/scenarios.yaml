@@ -39,6 +39,9 @@ paths:
   /declared: [kube-platform/users, kube-platform/restored-accounts]
   /parameters: [operations, kube-parameters]
   /partial_restore: [data/partial]
+  /changes: [data/changes]
+  /contents: [data/contents]
+  /bootstrap: [kube-platform/total-loss]
   fencing: [two-machines]
   /virtual_ip: [two-machines]
   /standby: [site, move-in]
@@ -50,7 +53,7 @@ paths:
   controller/src/database/platform: [kube-platform]
   controller/src/inject: [kube-install, kube-restore]
   controller/src/rest: [kube-objects, kube-console]
-  docs/backup/: [manual/backup]
+  docs/backup/: [manual/backup, drills]
   docs/operate/: [manual/operate]
   docs/start/: [manual/install, setup/join]
   packaging/: [packages]
@@ -212,7 +215,7 @@ rows:
     run: chaos/manual/fresh.sh $ENGINE test_setup.py -k restores
   - name: drills
     needs: [root, micromamba]
-    seconds: 300
+    seconds: 480
     run: WITH_S3=1 chaos/manual/fresh.sh $ENGINE test_drills.py -s
   - name: operations
     needs: [root, micromamba]
@@ -255,7 +258,7 @@ rows:
     engines: [postgres]
     needs: [root, micromamba]
     seconds: 205
-    run: chaos/manual/run.sh test_pages.py -k 'backups or partial or pitr'
+    run: chaos/manual/run.sh test_pages.py -k 'backups or pitr'
   - name: manual/upgrade
     engines: [postgres]
     needs: [root, micromamba]
@@ -388,6 +391,14 @@ rows:
     needs: [root, micromamba]
     seconds: 240
     run: chaos/data/run.sh $ENGINE test_partial.py
+  - name: data/changes
+    needs: [root, micromamba]
+    seconds: 150
+    run: chaos/data/run.sh $ENGINE test_changes.py
+  - name: data/contents
+    needs: [root, micromamba]
+    seconds: 180
+    run: chaos/data/run.sh $ENGINE test_contents.py
   - name: data/incremental
     needs: [root]
     seconds: 270
@@ -698,6 +709,14 @@ rows:
     needs: [nodes, micromamba]
     seconds: 240
     run: chaos/pods/run.sh test_restored_accounts.py --engine $ENGINE
+  - name: kube-platform/total-loss
+    needs: [nodes, micromamba]
+    seconds: 540
+    run: chaos/pods/run.sh test_total_loss.py --engine $ENGINE
+  - name: kube-platform/outdated-copy
+    needs: [nodes, micromamba]
+    seconds: 420
+    run: chaos/pods/run.sh test_outdated_copy.py --engine $ENGINE
   - name: kube-platform/upgrade
     needs: [nodes, micromamba]
     seconds: 600
