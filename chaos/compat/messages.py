@@ -37,41 +37,21 @@ ARRIVALS = {
 WORDINGS = "agent/core/src/compat.rs"
 # The words of servers, the kernel and Kubernetes that Regent also uses, and a mark that it leaves in servers.
 FOREIGN = {
-    *(
-        "Binlog Dump",
-        "sent all",
-        "Waiting for",
-        "waiting for",
-        "the database system is",
-        "could not bind",
-        "configuration file ",
-    ),
-    *(
-        "record cannot match because",
-        "No space left",
-        "No space left on device",
-        "Input/output error",
-        "Read-only file system",
-    ),
+    *("Binlog Dump", "sent all", "Waiting for", "waiting for", "the database system is", "could not bind", "configuration file "),
+    *("record cannot match because", "No space left", "No space left on device", "Input/output error", "Read-only file system"),
     *("exceeded quota", "Regent's, for the cluster"),
 }
 STRING = r'"((?:[^"\\]|\\.)*)"'
 MATCH = re.compile(
     rf"\.(?:contains|starts_with|ends_with|strip_prefix|strip_suffix|r?split_once|find|replacen?)\(&?(?:format!\()?{STRING}"
 )
-PARSE = re.compile(
-    r"\bReasons::parse\(|\bReason::of\(|(?:Reason::\w+|\breason)\.is_in\("
-)
+PARSE = re.compile(r"\bReasons::parse\(|\bReason::of\(|(?:Reason::\w+|\breason)\.is_in\(")
 
 
 def production() -> Iterator[tuple[str, str]]:
-    for path in sorted(
-        [*ROOT.glob("agent/**/src/**/*.rs"), *ROOT.glob("controller/src/**/*.rs")]
-    ):
+    for path in sorted([*ROOT.glob("agent/**/src/**/*.rs"), *ROOT.glob("controller/src/**/*.rs")]):
         if not re.search(r"tests\b|fixtures|node_modules", str(path.relative_to(ROOT))):
-            code = re.split(
-                r"#\[cfg\(test\)\]\s*(?:pub\S* )?mod \w+ \{", path.read_text()
-            )[0]
+            code = re.split(r"#\[cfg\(test\)\]\s*(?:pub\S* )?mod \w+ \{", path.read_text())[0]
             yield str(path.relative_to(ROOT)), re.sub(r"(?m)^\s*//.*$", "", code)
 
 
@@ -80,28 +60,15 @@ def is_phrase(text: str) -> bool:
 
 
 def problems(files: dict[str, str]) -> Iterator[str]:
-    written = "\n".join(
-        text
-        for code in files.values()
-        for text in re.findall(STRING, MATCH.sub("", code), re.DOTALL)
-    )
+    written = "\n".join(text for code in files.values() for text in re.findall(STRING, MATCH.sub("", code), re.DOTALL))
     for name, code in files.items():
         if PARSE.search(code) and name not in ARRIVALS:
             yield f"{name} reads a reason code from text: take `Reasons` from where the text arrives"
         for phrase in MATCH.findall(code):
             longest = max(re.split(r"\{[^}]*\}", phrase), key=len)
-            if (
-                name != WORDINGS
-                and is_phrase(longest)
-                and longest in written
-                and phrase not in FOREIGN
-            ):
+            if name != WORDINGS and is_phrase(longest) and longest in written and phrase not in FOREIGN:
                 yield f"{name} matches Regent's own words {phrase!r}: give the message a reason code"
-    yield from (
-        f"{name} reads no reason code: remove it from ARRIVALS"
-        for name in ARRIVALS
-        if not PARSE.search(files[name])
-    )
+    yield from (f"{name} reads no reason code: remove it from ARRIVALS" for name in ARRIVALS if not PARSE.search(files[name]))
 
 
 if __name__ == "__main__":

@@ -28,16 +28,8 @@ def replicas(cluster: Cluster) -> list[Member]:
 def wait_in_sync(cluster: Cluster) -> None:
     def is_in_sync() -> bool:
         now = view(cluster)
-        ready = [
-            one
-            for one in now["members"]
-            if one["role"] == "replica" and one["in_sync_set"] and not one["why_not"]
-        ]
-        return bool(
-            now["phase"] == "serving"
-            and now["sync"]["mode"] == "sync"
-            and len(ready) == len(cluster.members) - 1
-        )
+        ready = [one for one in now["members"] if one["role"] == "replica" and one["in_sync_set"] and not one["why_not"]]
+        return bool(now["phase"] == "serving" and now["sync"]["mode"] == "sync" and len(ready) == len(cluster.members) - 1)
 
     wait_for("all replicas in the sync set", is_in_sync, 150)
 
@@ -60,9 +52,7 @@ def crash(member: Member) -> None:
     parents = {}
     for file in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):
-            parents[int(file.parent.name)] = int(
-                file.read_text().rpartition(")")[2].split()[1]
-            )
+            parents[int(file.parent.name)] = int(file.read_text().rpartition(")")[2].split()[1])
     family = [member.process.pid]
     for ancestor in family:
         family += [pid for pid, parent in parents.items() if parent == ancestor]
@@ -77,8 +67,5 @@ def crash(member: Member) -> None:
 def crash_the_primary(cluster: Cluster) -> None:
     old = cluster.primary()
     crash(old)
-    wait_for(
-        "a failover",
-        lambda: cluster.primary() is not old and cluster.ctl("list", "--serving"),
-    )
+    wait_for("a failover", lambda: cluster.primary() is not old and cluster.ctl("list", "--serving"))
     old.start()

@@ -20,9 +20,7 @@ def cluster(request):
         cluster.config["backup"]["drill_at"] = "off"
         start_with_one_backup(cluster)
         values = ", ".join(f"({number}, 0)" for number in range(1, ROWS + 1))
-        cluster.db.sql(
-            f"CREATE TABLE accounts (id int PRIMARY KEY, balance int); INSERT INTO accounts VALUES {values}"
-        )
+        cluster.db.sql(f"CREATE TABLE accounts (id int PRIMARY KEY, balance int); INSERT INTO accounts VALUES {values}")
         yield cluster
 
 
@@ -33,27 +31,17 @@ def drill(cluster):
 @pytest.mark.parametrize("cluster", [3], indirect=True)
 def test_drill_compares_rows_after_failovers_and_under_writes(cluster):
     # MySQL's parallel applier once mixed up the transactions of two primaries.
-    cluster.db.sql(
-        "CREATE TABLE jobs (id int PRIMARY KEY); CREATE TABLE flags (id int PRIMARY KEY, is_set int)"
-    )
+    cluster.db.sql("CREATE TABLE jobs (id int PRIMARY KEY); CREATE TABLE flags (id int PRIMARY KEY, is_set int)")
     cluster.db.sql("INSERT INTO flags VALUES (1, 0), (2, 0)")
     for statements in (3000, 600, 300):
         cluster.db.sql(
-            "".join(
-                f"UPDATE accounts SET balance = {number} WHERE id = {number % 40 + 1};"
-                for number in range(statements)
-            )
+            "".join(f"UPDATE accounts SET balance = {number} WHERE id = {number % 40 + 1};" for number in range(statements))
         )
         if statements != 300:
             crash_the_primary(cluster)
             wait_in_sync(cluster)
     busy = "INSERT INTO jobs VALUES (1); DELETE FROM jobs; UPDATE flags SET is_set = 1 - is_set WHERE id = 1"
-    with repeating(
-        lambda: cluster.db.sql(
-            f"{busy}; UPDATE accounts SET balance = balance + 1 WHERE id = {ROWS}"
-        ),
-        lambda: 0.2,
-    ):
+    with repeating(lambda: cluster.db.sql(f"{busy}; UPDATE accounts SET balance = balance + 1 WHERE id = {ROWS}"), lambda: 0.2):
         output = drill(cluster)
     compared = re.search(r"Equal to the primary's: (\d+) rows", output)
     assert compared and int(compared[1]) >= 2000, output
@@ -63,22 +51,14 @@ def test_drill_compares_rows_after_failovers_and_under_writes(cluster):
 def test_drill_fails_if_the_restored_rows_differ(cluster):
     if POSTGRES:
         # Only a change to a frozen page escapes the WAL.
-        cluster.db.sql(
-            "CREATE TABLE notes (note text); INSERT INTO notes VALUES ('original'); VACUUM FREEZE notes"
-        )
-        file = cluster.primary().data / cluster.db.sql(
-            "SELECT pg_relation_filepath('notes')"
-        )
+        cluster.db.sql("CREATE TABLE notes (note text); INSERT INTO notes VALUES ('original'); VACUUM FREEZE notes")
+        file = cluster.primary().data / cluster.db.sql("SELECT pg_relation_filepath('notes')")
         cluster.stop()
         file.write_bytes(file.read_bytes().replace(b"original", b"tampered"))
         for mode in ("--disable", "--enable"):
             run(*cluster.install.command("pg_checksums", mode, file.parents[2]))
         cluster.start()
     else:
-        cluster.primary().admin().sql(
-            f"SET sql_log_bin = 0; UPDATE accounts SET balance = 7 WHERE id = {ROWS}"
-        )
-    assert ("app.public.notes" if POSTGRES else "app.accounts") in error_of(
-        lambda: drill(cluster)
-    )
+        cluster.primary().admin().sql(f"SET sql_log_bin = 0; UPDATE accounts SET balance = 7 WHERE id = {ROWS}")
+    assert ("app.public.notes" if POSTGRES else "app.accounts") in error_of(lambda: drill(cluster))
     wait_red(cluster, "differ from the primary's")

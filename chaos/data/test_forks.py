@@ -1,11 +1,12 @@
 """A copy of production's disks runs on an isolated network, with the same backup repository."""
 
 import json
+import re
 
 import pytest
-from backups import dry_run, restore, status, wait_archived, wait_for_status, wait_green, wait_red, write
+from backups import dry_run, restore, start_with_one_backup, status, wait_archived, wait_for_status, wait_green, wait_red, write
 from cluster import Cluster
-from commands import error_of, run
+from commands import error_of, run, wait_for
 from machine import own_network
 
 
@@ -82,3 +83,19 @@ def test_cluster_that_started_empty_does_not_hide_its_predecessor():
     refusal = error_of(lambda: dry_run(lost, "--latest"))
     assert "TargetAmbiguous" in refusal and history in refusal
     restore(lost, held, "--latest", f"--backup-history={history}")
+
+
+def test_restore_to_the_time_of_an_undone_restore_names_its_history():
+    with Cluster() as cluster:
+        start_with_one_backup(cluster)
+        wait_archived(cluster)
+        cluster.ctl("restore", "--latest", "--yes")
+        wait_green(cluster)
+        undone, target = write(cluster), cluster.db.now()
+        wait_archived(cluster)
+        cluster.ctl("restore", "--undo", "--yes")
+        wait_for("a write", lambda: write(cluster), 60)
+        wait_archived(cluster)
+        plan = cluster.ctl("restore", f"--at={target}", "--dry-run")
+        history = re.search(r"other data too: --backup-history (\S+)", plan)[1]
+        restore(cluster, undone, f"--at={target}", f"--backup-history={history}")

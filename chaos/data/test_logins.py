@@ -23,9 +23,7 @@ def create_user(name, password):
 def test_restored_cluster_has_the_configured_passwords_whatever_the_archive_changed():
     with Cluster() as source, Cluster(backups=False) as new:
         start_with_one_backup(source)
-        Client(source.install, source.first.ports["read_write"], "app").sql(
-            "CREATE TABLE app_orders (id int PRIMARY KEY)"
-        )
+        Client(source.install, source.first.ports["read_write"], "app").sql("CREATE TABLE app_orders (id int PRIMARY KEY)")
         source.db.sql(create_user("app", "revoked-since").replace("CREATE", "ALTER"))
         write(source)
         wait_archived(source)
@@ -37,22 +35,14 @@ def test_restored_cluster_has_the_configured_passwords_whatever_the_archive_chan
 def test_restore_names_the_hand_made_accounts_that_it_changes():
     with Cluster() as cluster:
         start_with_one_backup(cluster)
-        cluster.db.sql(
-            "".join(
-                create_user(name, "first") for name in ("dropped", "leaked", "same")
-            )
-        )
+        cluster.db.sql("".join(create_user(name, "first") for name in ("dropped", "leaked", "same")))
         target = cluster.db.now()
         cluster.db.sql(
-            "DROP USER dropped;"
-            + create_user("leaked", "second").replace("CREATE", "ALTER")
-            + create_user("later", "x")
+            "DROP USER dropped;" + create_user("leaked", "second").replace("CREATE", "ALTER") + create_user("later", "x")
         )
         write(cluster)
         wait_archived(cluster)
-        assert re.findall(
-            "Note: account (.*)", cluster.ctl("restore", f"--at={target}", "--yes")
-        ) == [
+        assert re.findall("Note: account (.*)", cluster.ctl("restore", f"--at={target}", "--yes")) == [
             "'dropped' was dropped or renamed after the recovery target, and is back",
             "'later' was created after the recovery target, and is gone",
             "'leaked' has its earlier password or lock state again",
@@ -63,30 +53,16 @@ def test_restore_names_the_hand_made_accounts_that_it_changes():
 def test_rotated_password_survives_an_in_place_restore(target):
     with Cluster() as cluster:
         start_with_one_backup(cluster)
-        Client(cluster.install, cluster.first.ports["read_write"], "app").sql(
-            "CREATE TABLE app_orders (id int PRIMARY KEY)"
-        )
-        times, file = (
-            {"before the change": cluster.db.now()},
-            cluster.home / "new-password",
-        )
-        user = re.search(
-            r"Log in as (\w+)",
-            cluster.ctl("passwords", "change", "app", "--file", str(file), "--yes"),
-        )[1]
+        Client(cluster.install, cluster.first.ports["read_write"], "app").sql("CREATE TABLE app_orders (id int PRIMARY KEY)")
+        times, file = ({"before the change": cluster.db.now()}, cluster.home / "new-password")
+        user = re.search(r"Log in as (\w+)", cluster.ctl("passwords", "change", "app", "--file", str(file), "--yes"))[1]
         times["after the change"], password = cluster.db.now(), file.read_text().strip()
         write(cluster)
         wait_archived(cluster)
 
         cluster.ctl("restore", f"--at={times[target]}", "--yes")
-        assert (
-            wait_for("the new login", lambda: log_in(cluster, user, password), 60)
-            == "0"
-        )
-        assert (user, log_in(cluster, "app", PASSWORD)) == (
-            "app_2" if POSTGRES else "app",
-            "0",
-        ), "the old password is still kept"
+        assert wait_for("the new login", lambda: log_in(cluster, user, password), 60) == "0"
+        assert (user, log_in(cluster, "app", PASSWORD)) == ("app_2" if POSTGRES else "app", "0"), "the old password is still kept"
         cluster.ctl("passwords", "change", "app", "--file", str(file), "--now", "--yes")
         assert error_of(lambda: log_in(cluster, "app", PASSWORD))
         wait_green(cluster)
@@ -94,31 +70,20 @@ def test_rotated_password_survives_an_in_place_restore(target):
 
 def change_password(cluster, name):
     file = cluster.home / name
-    user = re.search(
-        r"Log in as (\w+)",
-        cluster.ctl(
-            "passwords", "change", "app", "--file", str(file), "--now", "--yes"
-        ),
-    )[1]
+    user = re.search(r"Log in as (\w+)", cluster.ctl("passwords", "change", "app", "--file", str(file), "--now", "--yes"))[1]
     return user, file.read_text().strip()
 
 
 def test_undo_keeps_a_password_that_was_changed_after_the_restore():
     with Cluster() as cluster:
         start_with_one_backup(cluster)
-        Client(cluster.install, cluster.first.ports["read_write"], "app").sql(
-            "CREATE TABLE app_orders (id int PRIMARY KEY)"
-        )
+        Client(cluster.install, cluster.first.ports["read_write"], "app").sql("CREATE TABLE app_orders (id int PRIMARY KEY)")
         cluster.db.sql(create_user("dropped", "first"))
         wait_archived(cluster)
         cluster.ctl("restore", "--latest", "--yes")
-        login = wait_for(
-            "the change", lambda: change_password(cluster, "new-password"), 60
-        )
+        login = wait_for("the change", lambda: change_password(cluster, "new-password"), 60)
         cluster.db.sql("DROP USER dropped")
-        assert "Note: account 'dropped' was dropped" in cluster.ctl(
-            "restore", "--undo", "--yes"
-        )
+        assert "Note: account 'dropped' was dropped" in cluster.ctl("restore", "--undo", "--yes")
         assert wait_for("the new password", lambda: log_in(cluster, *login), 60) == "0"
         assert error_of(lambda: log_in(cluster, "app", PASSWORD))
         cluster.restart()
@@ -133,6 +98,4 @@ def test_restore_without_a_cluster_uses_the_recorded_accounts():
         source.db.sql("DROP USER dropped")
         write(source)
         wait_archived(source)
-        assert "account 'dropped' was dropped" in new.restore_from(
-            source, f"--at={target}"
-        )
+        assert "account 'dropped' was dropped" in new.restore_from(source, f"--at={target}")

@@ -26,10 +26,7 @@ SAMPLE_SECONDS = 0.25
 
 
 def switch_over(cluster, *options):
-    wait_for_success(
-        "a possible switchover",
-        lambda: cluster.ctl("switchover", *options, "--dry-run"),
-    )
+    wait_for_success("a possible switchover", lambda: cluster.ctl("switchover", *options, "--dry-run"))
     cluster.ctl("switchover", *options, "--yes")
 
 
@@ -52,34 +49,21 @@ def change_primaries(cluster, workload):
     """Returns the time of each promotion."""
     promotions = []
     workload.wait_for_commits(COMMITS_PER_PRIMARY)
-    for operation in (
-        crash_the_primary,
-        switch_over,
-        restart_all,
-        promote_a_recloned_member,
-    ):
+    for operation in (crash_the_primary, switch_over, restart_all, promote_a_recloned_member):
         old = cluster.primary()
         operation(cluster)
         wait_in_sync(cluster)
         assert cluster.primary() is not old, cluster.ctl("history")
-        promotions.append(
-            json.loads(cluster.ctl("history", "-o", "json"))[-1]["at_ms"] / 1000
-        )
+        promotions.append(json.loads(cluster.ctl("history", "-o", "json"))[-1]["at_ms"] / 1000)
         workload.wait_for_commits(COMMITS_PER_PRIMARY)
-        step(
-            f"{operation.__name__}: {cluster.primary().name} is the primary, {len(workload.record.transactions)} transactions"
-        )
+        step(f"{operation.__name__}: {cluster.primary().name} is the primary, {len(workload.record.transactions)} transactions")
     return promotions
 
 
 def draw_targets(record, promotions):
     """Returns named times: at each promotion, three shortly after it, and six that are spread over the whole run."""
     draw, targets = random.Random(SEED), {}
-    commits = sorted(
-        each.acknowledged
-        for each in record.transactions
-        if each.acknowledged < time.time()
-    )
+    commits = sorted(each.acknowledged for each in record.transactions if each.acknowledged < time.time())
 
     def between(times, first, last):
         index = draw.randrange(first, last)
@@ -89,13 +73,9 @@ def draw_targets(record, promotions):
         targets[f"at promotion {number}"] = promoted
         later = [at for at in commits if at > promoted]
         for first, last in ((5, 30), (30, 120), (120, 300)):
-            targets[f"{first} to {last} commits after promotion {number}"] = between(
-                later, first, last
-            )
+            targets[f"{first} to {last} commits after promotion {number}"] = between(later, first, last)
     for part in range(6):
-        targets[f"part {part + 1} of the run"] = between(
-            commits, *((len(commits) - 1) * edge // 6 for edge in (part, part + 1))
-        )
+        targets[f"part {part + 1} of the run"] = between(commits, *((len(commits) - 1) * edge // 6 for edge in (part, part + 1)))
     return targets
 
 
@@ -106,85 +86,48 @@ def scene():
         (base,) = start_with_one_backup(cluster)["bases"]
         cluster.db.sql(Writer.TABLE)
         wait_in_sync(cluster)
-        routers = cycle(
-            [
-                Client(cluster.install, member.ports["read_write"])
-                for member in cluster.members
-            ]
-        )
+        routers = cycle([Client(cluster.install, member.ports["read_write"]) for member in cluster.members])
         workload = Workload(lambda: next(routers).session(), SEED)
         with workload.running():
             promotions = change_primaries(cluster, workload)
         wait_archived(cluster)
         committed = workload.check(cluster.db.sql, "app", time.time())
         targets = draw_targets(workload.record, promotions)
-        yield SimpleNamespace(
-            cluster=cluster,
-            base=base["id"],
-            workload=workload,
-            committed=committed,
-            targets=targets,
-        )
+        yield SimpleNamespace(cluster=cluster, base=base["id"], workload=workload, committed=committed, targets=targets)
 
 
 def options(scene, target):
     """Names the first base backup, because a later one would skip the changes of primary."""
-    return (
-        f"--at={datetime.fromtimestamp(target, UTC).isoformat()}",
-        f"--backup={scene.base}",
-    )
+    return (f"--at={datetime.fromtimestamp(target, UTC).isoformat()}", f"--backup={scene.base}")
 
 
 def latest_end(scene, target, output):
     """MariaDB's binlog has whole seconds. The exact times of a crashed primary's last commits are lost with it."""
     if ENGINE != "mariadb":
         return target
-    is_coarse = (
-        target < scene.targets["at promotion 1"] and "in whole seconds" in output
-    )
-    return (
-        math.ceil(target)
-        if is_coarse
-        else min(math.ceil(target), target + SAMPLE_SECONDS)
-    )
+    is_coarse = target < scene.targets["at promotion 1"] and "in whole seconds" in output
+    return math.ceil(target) if is_coarse else min(math.ceil(target), target + SAMPLE_SECONDS)
 
 
 def compare(scene, client, database, target, output):
     latest = latest_end(scene, target, output)
-    restored = scene.workload.check(
-        lambda text: client.sql(text, database), database, target, latest
-    )
-    assert restored <= scene.committed, (
-        f"a failover had discarded the transactions {restored - scene.committed}"
-    )
+    restored = scene.workload.check(lambda text: client.sql(text, database), database, target, latest)
+    assert restored <= scene.committed, f"a failover had discarded the transactions {restored - scene.committed}"
 
 
 def restore_through_a_file(scene, member, target):
     db, copy, file = scene.cluster.db, f"copy_{member.name}", member.home / "copy.sql"
     file.unlink(missing_ok=True)
-    output = run(
-        *member.command(
-            "restore",
-            *options(scene, target),
-            "--only=app",
-            f"--as={copy}",
-            f"--into-file={file}",
-        )
-    )
+    output = run(*member.command("restore", *options(scene, target), "--only=app", f"--as={copy}", f"--into-file={file}"))
     # PostgreSQL's file creates its database.
-    db.sql(
-        f"DROP DATABASE IF EXISTS {copy}" + f"; CREATE DATABASE {copy}" * (not POSTGRES)
-    )
+    db.sql(f"DROP DATABASE IF EXISTS {copy}" + f"; CREATE DATABASE {copy}" * (not POSTGRES))
     db.sql(file.read_text(), "app" if POSTGRES else copy)
     compare(scene, db, copy, target, output)
 
 
 def test_every_member_has_the_recorded_values(scene):
     for member in scene.cluster.members:
-        assert (
-            scene.workload.check(member.admin().sql, "app", time.time())
-            == scene.committed
-        )
+        assert scene.workload.check(member.admin().sql, "app", time.time()) == scene.committed
 
 
 def test_restores_into_files(scene):
@@ -201,9 +144,7 @@ def test_restores_into_files(scene):
 
     with ThreadPoolExecutor() as pool:
         list(pool.map(restore_on, scene.cluster.members))
-    assert not failures, (
-        f"{len(failures)} of {len(scene.targets)} restores are wrong or failed"
-    )
+    assert not failures, f"{len(failures)} of {len(scene.targets)} restores are wrong or failed"
 
 
 def test_a_partial_restore(scene):
@@ -213,16 +154,10 @@ def test_a_partial_restore(scene):
 
 
 def test_a_restore_in_place(scene):
-    cluster, target = (
-        scene.cluster,
-        scene.targets["120 to 300 commits after promotion 4"],
-    )
+    cluster, target = (scene.cluster, scene.targets["120 to 300 commits after promotion 4"])
     output = cluster.ctl("restore", *options(scene, target), "--yes")
     assert f"backup   {scene.base}" in output
     wait_in_sync(cluster)
     for member in cluster.members:
-        wait_for_success(
-            f"a login on {member.name}",
-            lambda member=member: member.admin().sql("SELECT 1"),
-        )
+        wait_for_success(f"a login on {member.name}", lambda member=member: member.admin().sql("SELECT 1"))
         compare(scene, member.admin(), "app", target, output)

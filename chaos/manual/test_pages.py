@@ -3,19 +3,7 @@
 import re
 
 import pytest
-from hosts import (
-    CREATE_ORDERS,
-    ORDERS,
-    PREPARE_HOSTS,
-    S3,
-    copy,
-    orders,
-    promote_m1,
-    psql,
-    sql,
-    succeeds,
-    wait_for_members,
-)
+from hosts import CREATE_ORDERS, ORDERS, PREPARE_HOSTS, S3, copy, orders, promote_m1, psql, sql, succeeds, wait_for_members
 from page import Page, run
 
 EXAMPLE_TIME = "2026-11-21 10:59:59+01"
@@ -86,9 +74,7 @@ def test_session_proxy(cluster: None) -> None:
     run("app", "install regent /usr/bin/")
     page.paste("On the application's host")
     client = f"PGPASSWORD={run('db1', 'cat /etc/regent/app')} psql -At 'host=127.0.0.1 port=6000 user=app sslmode=require'"
-    watch = (
-        r"SET app.t = 7; SELECT current_setting('app.t'), inet_server_addr() \watch 0.2"
-    )
+    watch = r"SET app.t = 7; SELECT current_setting('app.t'), inet_server_addr() \watch 0.2"
     run("app", f'{client} <<< "{watch}" > session 2>&1 &')
     run("app", "tail -1 session", "7|10.0.0.1", poll=True)
     run("db1", "regentctl switchover --to m2 --yes")
@@ -107,12 +93,7 @@ def test_parameters(cluster: None) -> None:
 
 def test_add_replica(cluster: None) -> None:
     page = Page("operate/members")
-    page.paste(
-        "Get the next member ID",
-        "Copy the files",
-        "Configure and start the member",
-        "Check",
-    )
+    page.paste("Get the next member ID", "Copy the files", "Configure and start the member", "Check")
     assert orders(member=4, port=5432) == ORDERS
     page.paste("Remove a member")
     assert "m4" not in run("db1", "regentctl member list")
@@ -125,11 +106,7 @@ def test_backups(cluster: None) -> None:
     page.paste("Turn backups on", "Check", "Restore drills", "Rollback", values=S3)
     # A leftover slot would retain WAL until the volume is full.
     for member in (1, 2, 3):
-        slots = psql(
-            "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'regent_archive'",
-            member,
-            5432,
-        )
+        slots = psql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'regent_archive'", member, 5432)
         run("db1", slots, "0", poll=True)
     assert orders() == ORDERS
     page.assert_all_executed()
@@ -148,42 +125,20 @@ def test_pitr(before_damage: dict[str, str]) -> None:
 
 def test_major_upgrade(backups: None) -> None:
     page = Page("operate/major-upgrades")
-    run(
-        "db1",
-        "regentctl config set failover.max_lag=777; regentctl config set parameters.temp_buffers=9MB",
-    )
+    run("db1", "regentctl config set failover.max_lag=777; regentctl config set parameters.temp_buffers=9MB")
     for host in ("db1", "db2", "db3"):
         run(host, "install -d -o postgres -m 700 /srv/old /srv/new")
-    for statement in (
-        "CREATE TABLESPACE fast LOCATION '/srv/old'",
-        "ALTER TABLE orders SET TABLESPACE fast",
-    ):
+    for statement in ("CREATE TABLESPACE fast LOCATION '/srv/old'", "ALTER TABLE orders SET TABLESPACE fast"):
         run("db1", f'regentctl sql -c "{statement}" -- app')
-    for ending, rows in (
-        ("Rollback", ORDERS),
-        ("Confirm the upgrade", [*ORDERS, 1001]),
-    ):
+    for ending, rows in (("Rollback", ORDERS), ("Confirm the upgrade", [*ORDERS, 1001])):
         promote_m1()
         page.paste("Rehearse", "Stop the cluster")
-        mapping = (
-            "" if ending == "Rollback" else " --tablespace-mapping /srv/old=/srv/new"
-        )
-        printed = page.paste(
-            "Upgrade the primary", values={"/18/bin": f"/18/bin{mapping}"}
-        )
+        mapping = "" if ending == "Rollback" else " --tablespace-mapping /srv/old=/srv/new"
+        printed = page.paste("Upgrade the primary", values={"/18/bin": f"/18/bin{mapping}"})
         follow = re.findall(r"--follow \d+", printed)[0]
-        page.paste(
-            "Prepare the replicas",
-            "Start the new version",
-            "Check",
-            values={"--follow 7": follow},
-        )
+        page.paste("Prepare the replicas", "Start the new version", "Check", values={"--follow 7": follow})
         assert [orders(member, 5432) for member in (1, 2, 3)] == [ORDERS] * 3
-        run(
-            "db1",
-            "regentctl config show",
-            "failover.max_lag = 777\nparameters.temp_buffers = 9MB",
-        )
+        run("db1", "regentctl config show", "failover.max_lag = 777\nparameters.temp_buffers = 9MB")
         assert sql("SHOW temp_buffers") == "9MB"
         sql("INSERT INTO orders VALUES (1001)")
         Page("backup/backups").paste("Check")
@@ -206,20 +161,10 @@ def test_adopt(empty_hosts: None) -> None:
     )
     sql(CREATE_ORDERS, port=5432)
     page = Page("migrate/in-place")
-    page.paste(
-        "Prepare the configuration",
-        "Do a dry run",
-        "Adopt the server",
-        "Start the replicas",
-        "Check",
-    )
+    page.paste("Prepare the configuration", "Do a dry run", "Adopt the server", "Start the replicas", "Check")
     assert [orders(member, 5432) for member in (1, 2, 3)] == [ORDERS] * 3
     assert sql("SHOW work_mem", member=2, port=5432) == "7MB"
-    run(
-        "db1",
-        'members=$(regentctl list); echo "$members"; [[ $members != *warning:* ]]',
-        poll=True,
-    )
+    run("db1", 'members=$(regentctl list); echo "$members"; [[ $members != *warning:* ]]', poll=True)
     sql("INSERT INTO orders VALUES (1001)")
     page.paste("Rollback")
     assert orders(port=5432) == [*ORDERS, 1001]

@@ -40,55 +40,30 @@ class Namespace:
         return self.kubectl("get", resource, f"--output=jsonpath={{{path}}}")
 
     def exists(self, resource: str) -> bool:
-        return bool(
-            self.kubectl("get", resource, "--ignore-not-found", "--output=name")
-        )
+        return bool(self.kubectl("get", resource, "--ignore-not-found", "--output=name"))
 
     def secret(self, name: str) -> dict[str, str]:
-        return {
-            key: base64.b64decode(value).decode()
-            for key, value in self.get("secret", name)["data"].items()
-        }
+        return {key: base64.b64decode(value).decode() for key, value in self.get("secret", name)["data"].items()}
 
-    def apply(
-        self, api: str, kind: str, name: str, *options: str, **fields: object
-    ) -> None:
-        manifest = {
-            "apiVersion": api,
-            "kind": kind,
-            "metadata": {"name": name},
-            **fields,
-        }
+    def apply(self, api: str, kind: str, name: str, *options: str, **fields: object) -> None:
+        manifest = {"apiVersion": api, "kind": kind, "metadata": {"name": name}, **fields}
         self.kubectl("apply", "--filename=-", *options, stdin=json.dumps(manifest))
 
     def patch(self, resource: str, *options: str, **fields: object) -> None:
-        self.kubectl(
-            "patch", resource, "--type=merge", "--patch", json.dumps(fields), *options
-        )
+        self.kubectl("patch", resource, "--type=merge", "--patch", json.dumps(fields), *options)
 
     def kill_pod(self, name_or_selector: str) -> None:
         self.kubectl("delete", "pod", name_or_selector, "--force", "--grace-period=0")
 
     def add_s3_keys(self) -> None:
         lines = Path(os.environ["REGENT_LIVE_STORE_OPTIONS"]).read_text().splitlines()
-        self.apply(
-            "v1", "Secret", "keys", stringData=dict(line.split(" = ") for line in lines)
-        )
+        self.apply("v1", "Secret", "keys", stringData=dict(line.split(" = ") for line in lines))
 
     def diagnostics(self) -> str:
-        lines = self.kubectl("get", "events", "--sort-by=.lastTimestamp").splitlines()[
-            -15:
-        ]
+        lines = self.kubectl("get", "events", "--sort-by=.lastTimestamp").splitlines()[-15:]
         for pod in self.kubectl("get", "pods", "--output=name").split():
             with suppress(Failed):
-                lines += self.kubectl(
-                    "logs",
-                    pod,
-                    "--all-containers",
-                    "--prefix",
-                    "--tail=15",
-                    "--ignore-errors",
-                ).splitlines()
+                lines += self.kubectl("logs", pod, "--all-containers", "--prefix", "--tail=15", "--ignore-errors").splitlines()
         for kinds in ("pvc,pods", "databases,backups"):
             with suppress(Failed):
                 lines += self.kubectl("get", kinds, "--output=wide").splitlines()
@@ -112,36 +87,15 @@ def remove_tenants() -> None:
             )
     for namespace in TENANTS:
         # The API server's policy learns of the change a moment later.
-        deletion = partial(
-            namespace.kubectl,
-            "delete",
-            "namespace",
-            namespace.name,
-            "--ignore-not-found",
-            "--wait=false",
-        )
+        deletion = partial(namespace.kubectl, "delete", "namespace", namespace.name, "--ignore-not-found", "--wait=false")
         wait_for_success("the namespace's deletion", deletion, 30)
         namespace.kubectl("delete", "pods", "--all", "--now", "--wait=false")
-    SYSTEM.kubectl(
-        "delete",
-        "namespace",
-        *(namespace.name for namespace in TENANTS),
-        "--ignore-not-found",
-        "--timeout=300s",
-    )
+    SYSTEM.kubectl("delete", "namespace", *(namespace.name for namespace in TENANTS), "--ignore-not-found", "--timeout=300s")
     provision("volumes.sh", "reset")
 
 
 def helm(namespace: Namespace, release: str, chart: str, **values: object) -> None:
-    command = [
-        "helm",
-        "upgrade",
-        "--install",
-        release,
-        str(CHARTS / chart),
-        "--namespace",
-        namespace.name,
-    ]
+    command = ["helm", "upgrade", "--install", release, str(CHARTS / chart), "--namespace", namespace.name]
     run(*command, "--create-namespace", "--values=-", stdin=json.dumps(values))
 
 
@@ -156,21 +110,8 @@ def install_regent(**values: object) -> None:
 
 
 def uninstall_regent() -> None:
-    run(
-        "helm",
-        "uninstall",
-        "regent",
-        "--namespace",
-        SYSTEM.name,
-        "--ignore-not-found",
-        "--wait",
-    )
-    SYSTEM.kubectl(
-        "delete",
-        "crd/databases.regent.dev",
-        "crd/backups.regent.dev",
-        "--ignore-not-found",
-    )
+    run("helm", "uninstall", "regent", "--namespace", SYSTEM.name, "--ignore-not-found", "--wait")
+    SYSTEM.kubectl("delete", "crd/databases.regent.dev", "crd/backups.regent.dev", "--ignore-not-found")
 
 
 def kill_database_controller() -> None:
@@ -179,11 +120,7 @@ def kill_database_controller() -> None:
 
 def server_image() -> str:
     """The engine's image that every node has."""
-    return next(
-        image
-        for image in provision("images.sh", "list").split()
-        if f"/{ENGINE}:" in image
-    )
+    return next(image for image in provision("images.sh", "list").split() if f"/{ENGINE}:" in image)
 
 
 def load_server_image(version: str) -> None:

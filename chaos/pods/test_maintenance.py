@@ -10,10 +10,7 @@ from page import Page
 from statefulset import SERVER_PORT
 from stock_clients import StockClients
 
-MEMBERS, PROXIES = (
-    "--selector=regent.dev/cluster=shop",
-    "--selector=regent.dev/proxy=shop",
-)
+MEMBERS, PROXIES = ("--selector=regent.dev/cluster=shop", "--selector=regent.dev/proxy=shop")
 SIDECAR = ("127.0.0.1", 6000)
 VERIFY_HOST = {
     "postgres": ["--dbname=dbname=app sslmode=verify-full sslrootcert=/tmp/ca.crt"],
@@ -23,10 +20,7 @@ VERIFY_HOST = {
 
 
 def nodes_by_uid(selector):
-    return {
-        pod["metadata"]["uid"]: pod["spec"].get("nodeName")
-        for pod in PROD.get("pods", selector)["items"]
-    }
+    return {pod["metadata"]["uid"]: pod["spec"].get("nodeName") for pod in PROD.get("pods", selector)["items"]}
 
 
 def primary():
@@ -37,14 +31,8 @@ def wait_until_settled(shop, members):
     def is_settled():
         database = PROD.get(shop.resource)
         status = database.get("status", {})
-        is_current = (
-            status.get("observedGeneration") == database["metadata"]["generation"]
-        )
-        return (
-            is_current
-            and is_true(status, "Settled")
-            and status["copies"] == f"{members}/{members}"
-        )
+        is_current = status.get("observedGeneration") == database["metadata"]["generation"]
+        return is_current and is_true(status, "Settled") and status["copies"] == f"{members}/{members}"
 
     wait_for(f"a settled Database of {members}", is_settled, 600, pause=3)
 
@@ -60,15 +48,9 @@ def cordoned(node):
 
 @contextmanager
 def members_untouched():
-    before = (
-        PROD.field("statefulset/shop", ".metadata.generation"),
-        nodes_by_uid(MEMBERS),
-    )
+    before = (PROD.field("statefulset/shop", ".metadata.generation"), nodes_by_uid(MEMBERS))
     yield
-    assert (
-        PROD.field("statefulset/shop", ".metadata.generation"),
-        nodes_by_uid(MEMBERS),
-    ) == before
+    assert (PROD.field("statefulset/shop", ".metadata.generation"), nodes_by_uid(MEMBERS)) == before
 
 
 @contextmanager
@@ -86,59 +68,35 @@ def enable_proxies(shop, page):
     # The Secret of an older release has no such key.
     assert PROD.secret("shop-regent")["proxy-token"]
     PROD.patch("secret/shop-regent", data={"proxy-token": None})
-    PROD.kubectl(
-        "label", "namespace", PROD.name, "pod-security.kubernetes.io/enforce=restricted"
-    )
+    PROD.kubectl("label", "namespace", PROD.name, "pod-security.kubernetes.io/enforce=restricted")
     with members_untouched():
         page.paste("Behind a Service")
     PROD.kubectl("label", "namespace", PROD.name, "pod-security.kubernetes.io/enforce-")
     assert len({*nodes_by_uid(MEMBERS).values(), *nodes_by_uid(PROXIES).values()}) == 3
     secret = PROD.secret("shop-app")
-    assert (
-        secret["proxy-host"] == shop.status()["proxy"]["host"] == "shop-proxy.prod.svc"
-    )
-    assert (
-        secret["proxy-uri"]
-        == secret["uri"].replace("shop-primary", "shop-proxy")
-        != secret["uri"]
-    )
+    assert secret["proxy-host"] == shop.status()["proxy"]["host"] == "shop-proxy.prod.svc"
+    assert secret["proxy-uri"] == secret["uri"].replace("shop-primary", "shop-proxy") != secret["uri"]
     step("two proxies are ready on the nodes without a member")
 
 
 def disable_proxies(page):
     with members_untouched():
         page.paste("Rollback")
-        wait_for_answer(
-            "",
-            lambda: PROD.kubectl(
-                "get",
-                "deployment,service,pdb,networkpolicy,pod",
-                PROXIES,
-                "--output=name",
-            ),
-        )
-    assert "proxy-host" not in PROD.secret("shop-app") and not PROD.field(
-        "database/shop", ".status.proxy"
-    )
+        wait_for_answer("", lambda: PROD.kubectl("get", "deployment,service,pdb,networkpolicy,pod", PROXIES, "--output=name"))
+    assert "proxy-host" not in PROD.secret("shop-app") and not PROD.field("database/shop", ".status.proxy")
 
 
 def start_application(page):
     """Returns the PID of its process, which a unique argument identifies."""
     seconds = f"86400.{time.time_ns()}"
     idle = f"'{server_image()}', command: [sleep, '{seconds}']"
-    page.paste(
-        "As a sidecar",
-        values={"REGISTRY/orders": idle, "REGISTRY/regent:0.14.0": "regent:dev"},
-    )
+    page.paste("As a sidecar", values={"REGISTRY/orders": idle, "REGISTRY/regent:0.14.0": "regent:dev"})
     return int(run("pgrep", "--full", f"sleep {seconds}$"))
 
 
 def verify_certificate(shop):
     """Returns the database CA, after a client has verified the Service's name with it."""
-    ca = wait_for(
-        "the database CA",
-        lambda: PROD.get("configmap/shop-regent")["data"].get("database-ca.crt"),
-    )
+    ca = wait_for("the database CA", lambda: PROD.get("configmap/shop-regent")["data"].get("database-ca.crt"))
     in_pod = ["exec", "-i", "deployment/orders", "-c", "orders", "--"]
     PROD.kubectl(*in_pod, "tee", "/tmp/ca.crt", stdin=ca)
     *client, _database = shop.login("app").client(SERVER_PORT, "shop-proxy.prod.svc")
@@ -149,15 +107,7 @@ def verify_certificate(shop):
 def assert_reads_reach_a_replica(shop):
     with members_untouched():
         shop.change(proxyReads={})
-        client = [
-            "exec",
-            "-i",
-            "deployment/orders",
-            "-c",
-            "orders",
-            "--",
-            *shop.login("app").client(6002, "shop-proxy.prod.svc"),
-        ]
+        client = ["exec", "-i", "deployment/orders", "-c", "orders", "--", *shop.login("app").client(6002, "shop-proxy.prod.svc")]
         wait_until_settled(shop, 3)
         query = "SELECT pg_is_in_recovery()::int" if POSTGRES else "SELECT @@read_only"
         wait_for_answer("1", lambda: PROD.kubectl(*client, stdin=query))
@@ -205,13 +155,7 @@ def test_resize_and_node_drain(tmp_path):
             shop.annotate("switchover=shop-0")
             wait_for_answer("shop-0", primary)
         with primary_changes("node drain", shop, clients), cordoned(node):
-            PROD.kubectl(
-                "drain",
-                node,
-                "--ignore-daemonsets",
-                "--delete-emptydir-data",
-                "--timeout=300s",
-            )
+            PROD.kubectl("drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=300s")
             clients.wait_for_commits()
             shop.wait_for_status(copies="2/3")
 

@@ -71,7 +71,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         let lock = host::lock()?;
         let plan = match apply::setup_state()? {
             SetupState::Fresh => Some(plan(args)?),
-            SetupState::Interrupted(plan) => Some(plan),
+            SetupState::Interrupted(plan) => Some(args.rebuild.resume(plan)?),
             SetupState::Configured => None,
         };
         let config =

@@ -7,7 +7,7 @@ use std::io::{BufRead as _, BufReader, Seek as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 pub(crate) use inheritance::Inheritance;
 use inheritance::Purpose;
 use regent_core::Reason;
@@ -20,7 +20,7 @@ use regent_sys::fs::{self, File};
 
 use crate::plan::Plan;
 use crate::staging::Staging;
-use crate::{apply, host};
+use crate::{apply, config_text, host};
 
 #[derive(clap::Args)]
 #[command(next_help_heading = "From backups")]
@@ -74,8 +74,8 @@ impl RebuildOptions {
         Ok(())
     }
 
-    /// The arguments that select the backup.
-    fn arguments(&self) -> Vec<OsString> {
+    /// The arguments that select the data.
+    fn selection(&self) -> Vec<String> {
         let texts = [
             ("--from=", self.source()),
             ("--store=", self.store.as_ref()),
@@ -83,10 +83,14 @@ impl RebuildOptions {
             ("--before=", self.before.as_ref()),
             ("--backup-history=", self.backup_history.as_ref()),
         ];
+        let texts = texts.into_iter().filter_map(|(flag, value)| Some(format!("{flag}{}", value?)));
+        texts.chain(self.is_latest().then(|| "--latest".to_owned())).collect()
+    }
+
+    fn arguments(&self) -> Vec<OsString> {
         let files = [("--store-options", &self.store_options), ("--key", &self.key)];
-        let texts = texts.into_iter().filter_map(|(flag, value)| Some(OsString::from(format!("{flag}{}", value?))));
         let files = files.into_iter().filter_map(|(flag, file)| Some([flag.into(), file.clone()?.into_os_string()])).flatten();
-        texts.chain(files).chain(self.is_latest().then(|| "--latest".into())).collect()
+        self.selection().into_iter().map(OsString::from).chain(files).collect()
     }
 
     fn is_latest(&self) -> bool {
@@ -110,8 +114,29 @@ impl RebuildOptions {
         let source: BackupSource = serde_json::from_reader(BufReader::new(output))?;
         let mut inheritance =
             Inheritance::of(&source, purpose).map_err(|error| anyhow::anyhow!(Reason::ConfigInvalid.tag(error)))?;
-        inheritance.is_latest = self.is_latest();
+        (inheritance.is_latest, inheritance.selection) = (self.is_latest(), self.selection());
         Ok(Some((source, inheritance)))
+    }
+
+    /// Adapts the plan of an interrupted command to this one. The recovery target may change until the data are restored.
+    pub(crate) fn resume(&self, mut plan: Plan) -> anyhow::Result<Plan> {
+        let is_restored = is_restored(&config_text::parse(&plan.config)?);
+        let Some(inheritance) = &mut plan.rebuild else {
+            let message = "another `regent init` was interrupted here: repeat that";
+            ensure!(self.store.is_none(), Reason::AlreadyBootstrapped.tag(message));
+            return Ok(plan);
+        };
+        if is_restored {
+            let earlier = inheritance.selection.join(" ");
+            let message = format!("an interrupted command has restored other data ({earlier}): repeat it, or remove the cluster");
+            ensure!(self.store.is_none() || inheritance.selection == self.selection(), Reason::AlreadyBootstrapped.tag(message));
+        } else {
+            // The source may have come back meanwhile.
+            let message = "a restore was interrupted here: repeat its command, with --store";
+            let (_, now) = self.inspect()?.with_context(|| Reason::InvalidRequest.tag(message))?;
+            (inheritance.is_latest, inheritance.selection) = (now.is_latest, now.selection);
+        }
+        Ok(plan)
     }
 
     fn restore(&self, plan: &Plan, inheritance: &Inheritance, lock: Option<&File>) -> anyhow::Result<()> {
@@ -135,23 +160,18 @@ impl RebuildOptions {
 
     /// Restores the data, unless an interrupted command has, and gives the agent the cluster configuration.
     pub(crate) fn run(&self, plan: &Plan, config: &Config, lock: &File) -> anyhow::Result<()> {
-        let Some(inheritance) = &plan.rebuild else {
-            ensure!(
-                self.store.is_none(),
-                Reason::AlreadyBootstrapped.tag("another `regent init` was interrupted here: repeat that")
-            );
-            return Ok(());
-        };
-        let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
-        if !host::has_entries(data) || with_suffix(data, ".unfinished").exists() {
-            if self.store.is_none() {
-                bail!(Reason::InvalidRequest.tag("a restore was interrupted here: repeat its command, with --store"));
-            }
+        let Some(inheritance) = &plan.rebuild else { return Ok(()) };
+        if !is_restored(config) {
             let remedy = "cannot restore. Resolve this or choose another recovery target, and repeat `regent init`";
             self.restore(plan, inheritance, Some(lock)).context(remedy)?;
         }
         save_configuration(inheritance, &config.directory)
     }
+}
+
+fn is_restored(config: &Config) -> bool {
+    let data = config.database.as_ref().map(|database| &database.data_dir);
+    data.is_some_and(|data| host::has_entries(data) && !with_suffix(data, ".unfinished").exists())
 }
 
 /// Runs another `regent` command. Its progress is passed on, and its error is returned.

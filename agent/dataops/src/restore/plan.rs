@@ -51,6 +51,8 @@ impl RestorePlan {
         if !store.can_restore() {
             history.check_key(&recovery_plan).await?;
         }
+        // An unreadable history that is not needed must not stop the restore.
+        let undone = search::undone_at(store, &record, &request.target).await.unwrap_or_default();
         let earlier = rivals.iter().map(search::describe_history).reduce(|list, next| format!("{list}, {next}"));
         let choice = earlier.map(|earlier| {
             format!(
@@ -67,7 +69,7 @@ impl RestorePlan {
             record,
             time_ambiguity,
             shortfalls,
-            warnings: Vec::from_iter(other_damage),
+            warnings: other_damage.into_iter().chain(undone).collect(),
             unreplayable,
             skippable: Vec::new(),
         })

@@ -40,6 +40,9 @@ pub(crate) struct Inheritance {
     has_configuration: bool,
     is_copy: bool,
     pub(super) is_latest: bool,
+    /// The arguments that have selected the data.
+    #[serde(default)]
+    pub(super) selection: Vec<String>,
 }
 
 fn parameters(values: &Values) -> impl Iterator<Item = (&str, &String)> {

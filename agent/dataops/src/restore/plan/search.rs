@@ -86,6 +86,25 @@ pub(super) async fn search(
     Ok(SearchResult { rivals, ..chosen })
 }
 
+/// Warns if the cluster had other data at the time `target`, from a restore that was undone later.
+pub(super) async fn undone_at(
+    store: &Repository,
+    chosen: &HistoryRecord,
+    target: &RecoveryTarget,
+) -> anyhow::Result<Option<String>> {
+    let RecoveryTarget::At(at) = *target else { return Ok(None) };
+    let same_cluster = |other: &HistoryRecord| split_history_id(&other.id).0 == split_history_id(&chosen.id).0;
+    for other in store.histories(&chosen.cluster).await?.iter().rev() {
+        if same_cluster(other) && chosen.at < other.at && other.at <= at {
+            let end = BackupHistory::open(store, &other.cluster, &other.id).outline().await?.overview().log_end;
+            if end >= Some(at) {
+                return Ok(Some(format!("at that time, the cluster had other data too: --backup-history {}", other.id)));
+            }
+        }
+    }
+    Ok(None)
+}
+
 /// Removes from `rivals` the histories of the cluster of `chosen`, and of those that it was restored from.
 async fn remove_ancestors(
     (store, cluster): (&Repository, &str),
