@@ -23,11 +23,12 @@ COMMON = ["access", "client", "certs", "console", "core", "journal", "proxyapi",
 CLIENTS = {"ctl": COMMON, "controller": [*COMMON, "compat", "connlimit"]}
 # The modules of `dataops`, by the same rule.
 FEATURES = [
-    "server_user",
-    "available_memory command copy_start free_space local_agent progress server_version postgres_binaries",
+    "server_user target_time",
+    "available_memory command copy_start export free_space live local_agent progress server_version postgres_binaries",
     "scratch server_cache",
     "backup dispose journal migrate",
     "repository",
+    "changes",
     "dump restore",
     "upgrade",
     "archiver",

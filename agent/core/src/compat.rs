@@ -18,6 +18,8 @@ pub(crate) const DATA_MISMATCH: &str = "differs from the primary's";
 pub const UNREACHABLE: &str = "silent";
 /// Begins a message with [`Reason::PasswordRotationPending`].
 pub const NEW_PASSWORDS: &str = "new passwords";
+/// Begins the refusal of an API path that the agent's release does not have.
+pub const NO_SUCH_PATH: &str = "no such path";
 
 /// Begins a problem of a primary whose test write fails. Newer agents also send a [`crate::serving::WriteBlocker`].
 pub const WRITE_PROBE: &str = "write probe: ";

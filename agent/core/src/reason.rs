@@ -170,8 +170,6 @@ reasons! {
         "Move the data away, or use the option that the message names.";
     AlreadyBootstrapped: "The operation creates a cluster, but this member or name already belongs to one.",
         "Check that this is the right member before you remove anything.";
-    BackupsFound: "A new Database would start empty, but its repository has backups of an earlier one of that name.",
-        "Set `ifBackupsExist` to `Restore` or to `StartEmpty`.";
     SourceNotEligible: "The source server cannot be adopted or migrated in its present state.",
         "Resolve the findings that the command prints, and repeat it.";
     VersionMismatch: "The version of the server binaries does not fit the data or the backup.",
@@ -239,6 +237,8 @@ reasons! {
     LogsKept: "The volume is filling with binlogs or WAL that a consumer has not read.", "Start the consumer, or enlarge the volume. To give it up, set `binlog_expire_logs_seconds` below its time away.";
     OperationRunning: "Another long operation is running, with which this one must not overlap. Nothing was changed.",
         "Wait for it with `regentctl operations follow`, or cancel it.";
+    BackupsFound: "A new Database would start empty, but its repository has backups of an earlier one of that name.",
+        "Set `ifBackupsExist` to `Restore` or to `StartEmpty`.";
 }
 
 impl Reason {

@@ -17,7 +17,7 @@ use crate::command::{block_on, cancellable};
 use crate::export::Export;
 use crate::progress::ProgressReport;
 use crate::repository::location::{Location, LocationArgs};
-use crate::restore::time;
+use crate::target_time;
 
 const EXAMPLES: &str = "Examples:
   regent changes --table app.orders
@@ -85,7 +85,7 @@ async fn search(args: &Args) -> anyhow::Result<()> {
 
 fn parse_time(flag: &'static str, text: &str) -> anyhow::Result<Timestamp> {
     let ago = regent_sys::duration::parse(text).filter(|_| text.ends_with(char::is_alphabetic));
-    let time = ago.map_or_else(|| time::parse(text), |ago| Ok(Timestamp::now().saturating_sub(ago)?));
+    let time = ago.map_or_else(|| target_time::parse(text), |ago| Ok(Timestamp::now().saturating_sub(ago)?));
     time.map_err(|error| anyhow::anyhow!(Reason::InvalidRequest.tag(format!("{flag}: {error:#}"))))
 }
 

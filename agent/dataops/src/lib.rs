@@ -24,6 +24,7 @@ mod scratch;
 mod server_cache;
 mod server_user;
 mod server_version;
+mod target_time;
 pub mod upgrade;
 
 use regent_core::MemberId;

@@ -21,7 +21,6 @@ pub mod snapshot;
 pub(crate) mod tablespace_mapping;
 mod target;
 mod temporary;
-pub(crate) mod time;
 mod unreplayable;
 pub mod verify;
 
@@ -307,7 +306,7 @@ impl TargetArgs {
     /// `None`: nothing is to be restored.
     fn recovery_target(&self) -> anyhow::Result<Option<RecoveryTarget>> {
         match (&self.at, &self.before) {
-            (Some(at), _) => Ok(Some(RecoveryTarget::At(time::parse(at).context("--at")?))),
+            (Some(at), _) => Ok(Some(RecoveryTarget::At(crate::target_time::parse(at).context("--at")?))),
             (_, Some(transaction)) => Ok(Some(RecoveryTarget::Before(transaction.clone()))),
             _ => Ok((self.latest || self.drill).then_some(RecoveryTarget::Latest)),
         }

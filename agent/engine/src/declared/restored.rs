@@ -37,7 +37,7 @@ impl AccountList {
     }
 
     /// The users that Regent has created for a `Database`, including removed ones.
-    pub fn declared(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn declared(&self) -> impl Iterator<Item = &str> {
         self.declared.keys().map(String::as_str)
     }
 
@@ -55,7 +55,7 @@ impl AccountList {
     /// The declared users that have been removed since, or have lost a grant. The controller unlocks those that it still
     /// declares, once it has corrected them.
     #[must_use]
-    pub fn to_lock(&self, current: &Self) -> Vec<&str> {
+    pub(crate) fn to_lock(&self, current: &Self) -> Vec<&str> {
         let is_covered = |name: &str, old: &Record| {
             let now = current.declared.get(name).filter(|now| !now.digest.is_empty() && current.accounts.contains_key(name));
             now.is_some_and(|now| old.granted.without(&now.granted) == Grants::default())
@@ -65,7 +65,7 @@ impl AccountList {
 
     /// A sentence for each account that is not as in `current`, apart from the declared and the `managed` ones.
     #[must_use]
-    pub fn differences(&self, current: &Self, managed: &[&str]) -> Vec<String> {
+    pub(crate) fn differences(&self, current: &Self, managed: &[&str]) -> Vec<String> {
         let managed: BTreeSet<&str> = managed.iter().copied().chain(self.declared()).chain(current.declared()).collect();
         // PostgreSQL's rotation gives `app` a second login, `app_2`.
         let is_managed =
