@@ -33,13 +33,13 @@ def test_drill_compares_rows_after_failovers_and_under_writes(cluster):
     # MySQL's parallel applier once mixed up the transactions of two primaries.
     cluster.db.sql("CREATE TABLE jobs (id int PRIMARY KEY); CREATE TABLE flags (id int PRIMARY KEY, is_set int)")
     cluster.db.sql("INSERT INTO flags VALUES (1, 0), (2, 0)")
-    for statements in (3000, 600, 300):
-        cluster.db.sql(
-            "".join(f"UPDATE accounts SET balance = {number} WHERE id = {number % 40 + 1};" for number in range(statements))
-        )
-        if statements != 300:
-            crash_the_primary(cluster)
-            wait_in_sync(cluster)
+    for statements in (3000, 600):
+        cluster.db.sql("".join(f"UPDATE accounts SET balance = {number} WHERE id = 1;" for number in range(1, statements)))
+        crash_the_primary(cluster)
+        wait_in_sync(cluster)
+    # If the small update overtakes the large one, the replay succeeds with a wrong row.
+    pair = "UPDATE accounts SET balance = 1 WHERE id BETWEEN {0} - 99 AND {0}; UPDATE accounts SET balance = 2 WHERE id = {0};"
+    cluster.db.sql("".join(pair.format(last) for last in range(100, ROWS + 1, 100)))
     busy = "INSERT INTO jobs VALUES (1); DELETE FROM jobs; UPDATE flags SET is_set = 1 - is_set WHERE id = 1"
     with repeating(lambda: cluster.db.sql(f"{busy}; UPDATE accounts SET balance = balance + 1 WHERE id = {ROWS}"), lambda: 0.2):
         output = drill(cluster)

@@ -94,6 +94,7 @@ def test_restore_to_the_time_of_an_undone_restore_names_its_history():
         undone, target = write(cluster), cluster.db.now()
         wait_archived(cluster)
         cluster.ctl("restore", "--undo", "--yes")
+        cluster.ctl("restore", "--done", "--yes")
         wait_for("a write", lambda: write(cluster), 60)
         wait_archived(cluster)
         plan = cluster.ctl("restore", f"--at={target}", "--dry-run")
