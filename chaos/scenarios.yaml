@@ -215,7 +215,7 @@ rows:
     run: chaos/manual/fresh.sh $ENGINE test_setup.py -k restores
   - name: drills
     needs: [root, micromamba]
-    seconds: 480
+    seconds: 330
     run: WITH_S3=1 chaos/manual/fresh.sh $ENGINE test_drills.py -s
   - name: operations
     needs: [root, micromamba]
@@ -711,7 +711,7 @@ rows:
     run: chaos/pods/run.sh test_restored_accounts.py --engine $ENGINE
   - name: kube-platform/total-loss
     needs: [nodes, micromamba]
-    seconds: 540
+    seconds: 420
     run: chaos/pods/run.sh test_total_loss.py --engine $ENGINE
   - name: kube-platform/outdated-copy
     needs: [nodes, micromamba]

@@ -3,8 +3,6 @@
 //! All random choices come from one seeded shuffle of all cases. Computing the scenario, variant and engine separately from the
 //! seed would correlate them, and some combinations would never run.
 
-use std::cmp::Reverse;
-
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -19,16 +17,16 @@ pub fn plan<'a>(table: &'a Table, seed: u64, changed_paths: &[String]) -> Vec<Ca
     let (mandatory, mut optional): (Vec<_>, Vec<_>) =
         shuffled.into_iter().partition(|case| table.always.iter().any(|name| name == case.row.scenario()));
 
-    // A long case fits only if it comes first, and only into a run without the chart tests, so it gets four chances.
-    if let Some(first) = optional.get_mut(..4) {
-        first.sort_by_key(|case| Reverse(case.row.seconds));
-    }
-
     let mut chosen: Vec<Case<'_>> = Vec::new();
     for case in mandatory {
         if !chosen.iter().any(|other| other.row.scenario() == case.row.scenario() && other.engine == case.engine) {
             chosen.push(case);
         }
+    }
+    // A case that needs more than half of the remaining time fits only if it comes first, so it gets five chances.
+    let remaining = table.budget_seconds.saturating_sub(total_seconds(&chosen));
+    if let Some(first) = optional.get_mut(..5) {
+        first.sort_by_key(|case| case.row.seconds * 2 <= remaining);
     }
     // Cases that test changed code come first, until two thirds of the time budget are used. The rest goes to random cases, so
     // that all run eventually.
