@@ -43,7 +43,7 @@ def test_drill_compares_rows_after_failovers_and_under_writes(cluster):
     busy = "INSERT INTO jobs VALUES (1); DELETE FROM jobs; UPDATE flags SET is_set = 1 - is_set WHERE id = 1"
     with repeating(lambda: cluster.db.sql(f"{busy}; UPDATE accounts SET balance = balance + 1 WHERE id = {ROWS}"), lambda: 0.2):
         output = drill(cluster)
-    compared = re.search(r"Equal to the primary's: (\d+) rows", output)
+    compared = re.search(r"Equal to the primary's: at least (\d+) rows", output)
     assert compared and int(compared[1]) >= 2000, output
 
 

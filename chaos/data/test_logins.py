@@ -43,8 +43,8 @@ def test_restore_names_the_hand_made_accounts_that_it_changes():
         write(cluster)
         wait_archived(cluster)
         assert re.findall("Note: account (.*)", cluster.ctl("restore", f"--at={target}", "--yes")) == [
-            "'dropped' was dropped or renamed after the recovery target, and is back",
-            "'later' was created after the recovery target, and is gone",
+            "'dropped' was dropped or renamed in the replaced data, and is back",
+            "'later' existed only in the replaced data, and is gone",
             "'leaked' has its earlier password or lock state again",
         ]
 

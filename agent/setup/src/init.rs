@@ -257,7 +257,9 @@ async fn enable_joining(args: &Args, config: &Config, plan: Option<&Plan>) -> an
     let host = config.virtual_ip.as_ref().map_or_else(|| "any member".to_owned(), |virtual_ip| virtual_ip.address.to_string());
     println!("Clients connect to port {} of {host}.", config.listen.read_write);
     if let Some(app) = config.database.as_ref().and_then(|database| database.application.as_ref()) {
-        println!("The password of the user {} is in {}.", app.user, app.password_file.display());
+        let is_new = plan.is_some_and(|plan| plan.rebuild.is_none());
+        let unless = if is_new { "" } else { ", unless you have changed it" };
+        println!("The password of the user {} is in {}{unless}.", app.user, app.password_file.display());
     }
     notes.iter().for_each(|note| println!("{note}"));
     println!("\nRun this on each other host before {}. Add --witness on a host without a database.\n\n{command}", token.expires);

@@ -48,6 +48,7 @@ pub(super) struct Expected {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Comparison {
     pub(super) tables: u64,
+    /// A lower bound: chunks can overlap, so only the largest of each table counts.
     pub(super) rows: u64,
     pub(super) differing: Vec<Table>,
     pub(super) suspected: Vec<Table>,
@@ -175,8 +176,8 @@ fn judge(results: &[(&Table, &ChunkDigest, ChunkDigest)], changing: &[Table]) ->
         let table = chunks[0].0;
         if chunks.iter().all(|(_, expected, found)| *expected == found) {
             let rows = |(.., found): &(_, _, ChunkDigest)| if let ChunkDigest::Rows { rows, .. } = found { *rows } else { 0 };
-            (comparison.tables, comparison.rows) =
-                (comparison.tables + 1, comparison.rows + chunks.iter().map(rows).sum::<u64>());
+            comparison.tables += 1;
+            comparison.rows += chunks.iter().map(rows).max().unwrap_or(0);
         } else if changing.contains(table) {
             comparison.suspected.push(table.clone());
         } else {
@@ -196,6 +197,7 @@ mod tests {
         let digest = |digest: &str| ChunkDigest::Rows { rows: 5, digest: digest.to_owned() };
         let live = digest("1");
         let results = [
+            (&equal, &live, digest("1")),
             (&equal, &live, digest("1")),
             (&quiet, &live, digest("1")),
             (&quiet, &live, digest("2")),

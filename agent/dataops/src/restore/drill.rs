@@ -205,7 +205,9 @@ impl fmt::Display for Report {
         writeln!(f, "Phases: download {download:.1} s, replay {replay:.1} s, read {read:.1} s, write test {write:.1} s.")?;
         match &self.not_compared {
             Some(reason) => writeln!(f, "Note: the rows were not compared with the primary's: {reason}.")?,
-            None => writeln!(f, "Equal to the primary's: {} rows of {} tables.", self.compared_rows, self.compared_tables)?,
+            None => {
+                writeln!(f, "Equal to the primary's: at least {} rows of {} tables.", self.compared_rows, self.compared_tables)?
+            }
         }
         write!(f, "The drill passed: the restore took {:.1} s, and {} tables were read.", download + replay, self.tables)
     }

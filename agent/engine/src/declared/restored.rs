@@ -73,8 +73,8 @@ impl AccountList {
         let names: BTreeSet<&String> = self.accounts.keys().chain(current.accounts.keys()).collect();
         let describe = |name: &String| {
             let difference = match (self.accounts.get(name), current.accounts.get(name)) {
-                (Some(_), None) => "was dropped or renamed after the recovery target, and is back",
-                (None, _) => "was created after the recovery target, and is gone",
+                (Some(_), None) => "was dropped or renamed in the replaced data, and is back",
+                (None, _) => "existed only in the replaced data, and is gone",
                 (Some(old), Some(now)) if old.logins != now.logins => "has its earlier password or lock state again",
                 (Some(old), Some(now)) if old.privileges != now.privileges => "has its earlier privileges again",
                 _ => return None,
@@ -126,7 +126,7 @@ mod tests {
             list(&[("app", "1", ""), ("dropped", "", ""), ("leaked", "1", ""), ("revoked", "", "ALL"), ("same", "", "")]);
         let current = list(&[("app", "2", ""), ("app_2", "", ""), ("leaked", "2", ""), ("revoked", "", ""), ("same", "", "")]);
         let expected = [
-            "account 'dropped' was dropped or renamed after the recovery target, and is back",
+            "account 'dropped' was dropped or renamed in the replaced data, and is back",
             "account 'leaked' has its earlier password or lock state again",
             "account 'revoked' has its earlier privileges again",
         ];

@@ -14,6 +14,8 @@ const MAX_STATEMENT_BYTES: usize = 1000;
 /// Statements that begin with these words accept a value without quotes, as in `SET app.key TO secret`.
 const UTILITY_VERBS: [&str; 6] = ["set", "alter", "create", "grant", "change", "start"];
 const TOKENS_BEFORE_VALUE: [&str; 4] = ["=", "to", "password", "identified"];
+/// These precede the kind and name of a view, trigger or routine, and their values are no secrets.
+const CLAUSES_BEFORE_OBJECT: [&str; 2] = [" DEFINER=", " ALGORITHM="];
 
 /// SQL without comments, and with `?` for each literal or list of literals. It ends in `…` if the rest was dropped.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -42,7 +44,10 @@ impl Statement {
                     push_syntax(&mut out, text);
                     if text == ";" {
                         verb = None;
-                    } else if is_one_of(verb.get_or_insert(text), &UTILITY_VERBS) && is_one_of(text, &TOKENS_BEFORE_VALUE) {
+                    } else if is_one_of(verb.get_or_insert(text), &UTILITY_VERBS)
+                        && is_one_of(text, &TOKENS_BEFORE_VALUE)
+                        && (engine == EngineKind::Postgres || !CLAUSES_BEFORE_OBJECT.iter().any(|clause| out.ends_with(clause)))
+                    {
                         break;
                     }
                 }
@@ -184,6 +189,7 @@ mod tests {
             (Mysql, "INSERT INTO t VALUES (0xFF, x'ff'), (TRUE, 'it''s')", "INSERT INTO t VALUES (?)"),
             (Mysql, r"SELECT a = 'x\', b = ' y '", "SELECT a = …"),
             (Mysql, "CREATE USER u IDENTIFIED BY `x`", "CREATE USER u IDENTIFIED …"),
+            (Mysql, "CREATE DEFINER=`a`@`%` TRIGGER t ON u SET v = x", "CREATE DEFINER=`a`@`%` TRIGGER t ON u SET v = …"),
             (Postgres, r#"UPDATE "T" SET password = E'\n', é = $1 + $a$ $$ $a$"#, r#"UPDATE "T" SET password = ?, é = ? + ?"#),
             (Postgres, "BEGIN; SET app.key TO x", "BEGIN; SET app.key TO …"),
             (Postgres, &format!("SELECT  '{}'", "é".repeat(600)), "SELECT …"),
