@@ -184,10 +184,11 @@ def test_bad_input_changes_nothing():
 
 def test_copy():
     # The agent cannot start, so the command ends after its restore.
-    run("db3", "systemctl mask --runtime regent-agent")
+    drop_in = "/run/systemd/system/regent-agent.service.d"
+    run("db3", f"mkdir {drop_in}; printf '[Service]\\nExecStartPre=/bin/false\\nRestart=no\\n' >{drop_in}/fail.conf")
     command = f"regent init --cache-mb 128 --copy shop {SOURCE} --key backup.key"
-    assert execute("db3", f"{command} --at '{before['time']}'").returncode == 1
-    run("db3", "systemctl unmask --runtime regent-agent")
+    run("db3", f"! {command} --at '{before['time']}'", "…Restored and verified…")
+    run("db3", f"rm -r {drop_in}")
     run("db3", f"! {command}", "…has restored other data…")
     Page("backup/pitr").paste("Restore into a new cluster", values=INIT | {"2026-11-21 10:59:59+01": before["time"]})
     assert sql("db3", ROWS) == before["early rows"]
