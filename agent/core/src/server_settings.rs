@@ -79,6 +79,9 @@ const MANAGED_PREFIXES: [&str; 6] =
 /// The modifiers that MySQL and MariaDB accept before an option name.
 const OPTION_PREFIXES: [&str; 5] = ["loose_", "skip_", "disable_", "enable_", "maximum_"];
 
+/// On MariaDB, this parameter lets ordinary accounts create functions, which a replica's applier runs with all privileges.
+pub const TRUST_FUNCTION_CREATORS: &str = "log_bin_trust_function_creators";
+
 /// The canonical spelling of a name. All servers treat a hyphen as an underscore.
 #[must_use]
 pub fn canonical_name(option: &str) -> String {
@@ -129,7 +132,7 @@ pub fn is_tolerated(engine: EngineKind, option: &str, value: &str) -> bool {
         return was_allowed(&name);
     }
     // An abbreviation may stand for several settings, so tolerate it only if all of them are tolerated.
-    let name = strip_prefixes(&name);
+    let name = without_modifiers(&name);
     let matches =
         |managed: &&String| managed.starts_with(name) || managed.strip_suffix('*').is_some_and(|prefix| name.starts_with(prefix));
     managed_mysql_family(engine).iter().filter(matches).all(|managed| was_allowed(managed))
@@ -166,7 +169,7 @@ pub fn is_applied(engine: EngineKind, option: &str, value: &str) -> bool {
 #[must_use]
 pub fn is_ignored(engine: EngineKind, option: &str) -> bool {
     let name = canonical_name(option);
-    let name = if engine == EngineKind::Postgres { name.as_str() } else { strip_prefixes(&name) };
+    let name = if engine == EngineKind::Postgres { name.as_str() } else { without_modifiers(&name) };
     match engine {
         EngineKind::Postgres => POSTGRES_IGNORED.contains(&name),
         EngineKind::Mariadb if MARIADB_IGNORED.contains(&name) => true,
@@ -185,7 +188,9 @@ pub fn managed_mysql_family(engine: EngineKind) -> Vec<String> {
     names.chain(MANAGED_PREFIXES.iter().map(|prefix| format!("{prefix}*"))).collect()
 }
 
-fn strip_prefixes(mut name: &str) -> &str {
+/// A canonical name without prefixes such as `loose_` and `skip_`.
+#[must_use]
+pub fn without_modifiers(mut name: &str) -> &str {
     while let Some(rest) = OPTION_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) {
         name = rest;
     }
@@ -194,7 +199,7 @@ fn strip_prefixes(mut name: &str) -> &str {
 
 /// Whether Regent manages the parameter. Also matches option prefixes and abbreviations, because MySQL and MariaDB accept them.
 fn is_managed(specific: &str, name: &str) -> bool {
-    let name = strip_prefixes(name);
+    let name = without_modifiers(name);
     let mut managed = [MYSQL_FAMILY_MANAGED, specific, MYSQL_FAMILY_IGNORED].into_iter().flat_map(str::split_whitespace);
     managed.any(|managed| managed.starts_with(name))
         || MANAGED_PREFIXES.iter().any(|prefix| name.starts_with(prefix) || prefix.starts_with(name))

@@ -1,6 +1,4 @@
 {{- if (.Values.databases).enabled }}
-{{- $freeText := list "(log_|cron[.])?timezone" "default_time_zone" "lc_[a-z_]+" "log_line_prefix" "search_path"
-  "default_text_search_config" "ssl_ciphers?" "(early_)?plugin_load(_add)?" "performance_schema_instrument" "ft_boolean_syntax" }}
 {{- $secrets := list "" "secrets" "get" }}
 {{- $name := printf "%s-databases-pods" (include "regent.fullname" .) }}
 {{- $labels := include "regent.labels" . | replace "component: controller" "component: databases" }}
@@ -25,6 +23,36 @@ spec:
       expression: "['nodeSelector', 'tolerations', 'affinity', 'topologySpreadConstraints']"
     - name: oldPod
       expression: "oldObject != null && has(oldObject.spec.pod) ? oldObject.spec.pod : {}"
+    - name: scrapers
+      expression: object.spec.?metrics.?allowedScrapers.orValue([])
+    - name: settings
+      expression: object.spec.?settings.orValue({})
+    - name: oldSettings
+      expression: "oldObject == null ? {} : oldObject.spec.?settings.orValue({})"
+    # A removed parameter has the empty value.
+    - name: changes
+      expression: >-
+        (variables.settings.filter(name, variables.settings[?name] != variables.oldSettings[?name]) +
+        variables.oldSettings.filter(name, !(name in variables.settings))).map(name,
+        {'name': string(name), 'key': name.lowerAscii().replace('-', '_'), 'value': string(variables.settings[?name].orValue(''))})
+    # The agent's allow lists, with its rules: see agent/node/src/config/policy/parameters.rs.
+    - name: restricted
+      expression: >-
+        {{- range $engine := list "postgres" "mysql" "mariadb" }}
+        {{- $list := $.Files.Get (printf "files/parameters/%s.yaml" $engine) | fromYaml }}
+        object.spec.engine == '{{ $engine }}' ? variables.changes.filter(change, !(
+        [change.key, change.key.replace('loose_', '', change.key.startsWith('loose_') ? 1 : 0),
+        change.key.substring(size(change.key.find('^((loose|skip|disable|enable|maximum)_)*')))].exists(key, key in
+        {{ splitList " " $list.ordinary | toJson }})
+        {{- range $name, $values := $list.limited }} ||
+        change.key in ['{{ $name }}', 'loose_{{ $name }}'] && change.value.matches('^(?:{{ $values }})$')
+        {{- end }}
+        {{- with $list.custom }} ||
+        change.key.matches('^[a-z0-9_]+[.]') && change.value.matches('^(?:{{ . }})$') &&
+        !change.key.matches('^(loose_)*({{ replace " " "|" $list.extensions }})[.]')
+        {{- end }})).map(change, change.name) :
+        {{- end }}
+        variables.changes.map(change, change.name)
   validations:
     # The old value counts too: it may name an encryption key or client authentication rules.
     - expression: >-
@@ -74,26 +102,15 @@ spec:
     - expression: "oldObject != null || !(has(object.spec.initScripts) || has(object.spec.firstSchema)) || variables.free"
       message: initScripts (or firstSchema) runs programs in the database's pods, so it requires permission to create pods in this namespace
       reason: Forbidden
-    # By these a server runs programs, or takes libraries from anywhere. What its image has may be loaded by name.
-    - expression: >-
-        variables.free || !has(object.spec.settings) || object.spec.settings.all(name,
-        !name.trim().lowerAscii().replace('-', '_').matches('(^|[._])(command|library|libraries)$|(library|control)_path$|^jit_provider$|^((loose|skip|disable|enable|maximum)_)*(plugin_d|bas|wsrep|init_[rs])') ||
-        (name.lowerAscii().endsWith('_preload_libraries') && object.spec.settings[name].matches('^[A-Za-z0-9_, ]*$')) ||
-        (oldObject != null && has(oldObject.spec.settings) && name in oldObject.spec.settings &&
-        oldObject.spec.settings[name] == object.spec.settings[name]))
-      message: >-
-        settings by which the server runs programs, or loads libraries that its image does not have, are for those who may make pods in
-        this namespace
+    - expression: size(variables.restricted) == 0 || variables.free
+      messageExpression: >-
+        'changing settings.' + variables.restricted[0] + ', which is misspelt or not known to grant nothing, requires permission to create pods in this namespace'
+      message: changing a parameter that is not known to grant nothing requires permission to create pods in this namespace
       reason: Forbidden
-    # A log file can be aimed at the server's configuration, and `init_connect` runs as every account. So this is an allow list:
-    # numbers and words, which cannot spell a path, and the parameters whose text is known to be harmless.
     - expression: >-
-        variables.free || !has(object.spec.settings) || object.spec.settings.all(name,
-        (oldObject != null && oldObject.spec.?settings[?name] == object.spec.?settings[?name]) ||
-        name.lowerAscii().replace('-', '_').matches('^(loose_)?({{ join "|" $freeText }})$') ||
-        object.spec.settings[name].matches(name.lowerAscii().matches('init[-_]c') ?
-        '^(?i)(SET NAMES [a-z0-9]+( COLLATE [a-z0-9_]+)?)?$' : '^([-+=,:%A-Za-z0-9_ ]|[.][0-9])*$'))
-      message: settings with a file name, SQL or other free text require permission to create pods in this namespace
+        variables.scrapers == (oldObject == null ? [] : oldObject.spec.?metrics.?allowedScrapers.orValue([])) ||
+        authorizer.group('networking.k8s.io').resource('networkpolicies').namespace(request.namespace).check('create').allowed()
+      message: changing metrics.allowedScrapers requires permission to create networkpolicies in this namespace
       reason: Forbidden
     - expression: >-
         !has(object.spec.notifications) || variables.free || object.spec.notifications.all(target,
@@ -122,4 +139,33 @@ metadata:
 spec:
   policyName: {{ $name }}
   validationActions: [Deny]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}-exposure
+  labels: {{- $labels | nindent 4 }}
+spec:
+  failurePolicy: Ignore
+  matchConstraints:
+    resourceRules:
+      - { apiGroups: [regent.dev], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [databases] }
+  validations:
+    # An annotation for an internal load balancer proves nothing, because each cloud ignores those of the others.
+    {{- range list "primary" "replicas" "proxy" "members" }}
+    - expression: >-
+        object.spec.?services.?{{ . }}.?type.orValue('') != 'LoadBalancer' ||
+        object.spec.services.{{ . }}.?loadBalancerSourceRanges.orValue([]).size() > 0 &&
+        !object.spec.services.{{ . }}.loadBalancerSourceRanges.exists(range, range.endsWith('/0'))
+      message: services.{{ . }} is a load balancer that may admit the whole internet. List your networks in loadBalancerSourceRanges
+    {{- end }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $name }}-exposure
+  labels: {{- $labels | nindent 4 }}
+spec:
+  policyName: {{ $name }}-exposure
+  validationActions: [Warn]
 {{- end }}

@@ -102,7 +102,7 @@ pub(super) async fn reconcile_stored(
     }
     let owns_name = observed.taken.is_empty();
     let desired = if owns_name { Box::pin(platform.prepare(&stored.status, &mut progress)).await } else { database.clone() };
-    let mut plan = Box::pin(live_parameters::apply_and_plan(&desired, observed, agents, now)).await;
+    let mut plan = Box::pin(live_parameters::apply_and_plan(&desired, (observed, live), agents, now)).await;
     platform.adjust(&mut plan, &progress);
     if let Err(problem) = Box::pin(dry_run::check(client, cluster.as_str(), (observed, live), &mut plan)).await {
         plan = plan.with_problem(&problem, now);

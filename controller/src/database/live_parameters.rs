@@ -12,7 +12,7 @@ use regent_core::server_settings::canonical_name;
 use serde_json::{Value, json};
 
 use super::kind::Database;
-use super::observe::AgentClient;
+use super::observe::{AgentClient, LiveObjects};
 use super::observed::{ObservedState, ObservedStatefulSet};
 use super::plan::{Plan, Step, keeps_pods, plan, running_primary, synced_pods};
 use super::problem::Problem;
@@ -74,8 +74,20 @@ impl Parameters {
     }
 }
 
+/// The requests carry the host proof, because the admission policy has decided who may set which parameter.
+struct Agents<'a> {
+    client: &'a AgentClient,
+    live: &'a LiveObjects,
+}
+
 /// Applies what can be reloaded, and plans the rest.
-pub(super) async fn apply_and_plan(database: &Database, observed: &ObservedState, agents: &AgentClient, now: &str) -> Plan {
+pub(super) async fn apply_and_plan(
+    database: &Database,
+    (observed, live): (&ObservedState, &LiveObjects),
+    client: &AgentClient,
+    now: &str,
+) -> Plan {
+    let agents = &Agents { client, live };
     let Some(set) = &observed.set else { return plan(database, observed, now) };
     let tuned = Tuned::of(&database.spec, &set.storage, Some(&set.had));
     let earlier = database.status.as_ref().map(|status| status.settings.clone()).unwrap_or_default();
@@ -109,8 +121,8 @@ pub(super) async fn apply_and_plan(database: &Database, observed: &ObservedState
     }
 }
 
-async fn deliver(agents: &AgentClient, pod: &str, parameters: &Parameters, may_be_live: bool) -> Delivery {
-    let reply = agents.send(pod, Request::get("/configuration"), CALL_TIMEOUT).await;
+async fn deliver(agents: &Agents<'_>, pod: &str, parameters: &Parameters, may_be_live: bool) -> Delivery {
+    let reply = agents.client.send(pod, Request::get("/configuration"), CALL_TIMEOUT).await;
     let current: Configuration = match reply.map(|reply| (reply.status, reply.json())) {
         Ok((StatusCode::OK, Ok(current))) => current,
         // An older agent has no cluster configuration.
@@ -136,7 +148,7 @@ async fn deliver(agents: &AgentClient, pod: &str, parameters: &Parameters, may_b
 }
 
 /// Why the running servers refuse the user's new values. They cannot judge for another image.
-async fn refusal(agents: &AgentClient, pod: &str, database: &Database, set: &ObservedStatefulSet) -> Option<String> {
+async fn refusal(agents: &Agents<'_>, pod: &str, database: &Database, set: &ObservedStatefulSet) -> Option<String> {
     let (spec, in_template) = (&database.spec, by_key(&set.had.settings));
     let mut new = by_key(&spec.settings);
     new.retain(|key, value| in_template.get(key) != Some(value));
@@ -146,9 +158,13 @@ async fn refusal(agents: &AgentClient, pod: &str, database: &Database, set: &Obs
     if let Delivery::Invalid(reason) = post(agents, pod, &json!({ "set": new }), true).await { Some(reason) } else { None }
 }
 
-async fn post(agents: &AgentClient, pod: &str, body: &Value, dry_run: bool) -> Delivery {
-    let path = format!("{CHANGE_PATH}&dry_run={dry_run}");
-    match agents.send(pod, Request { method: Method::POST, body: Some(body), ..Request::get(&path) }, CHANGE_TIMEOUT).await {
+async fn post(agents: &Agents<'_>, pod: &str, body: &Value, dry_run: bool) -> Delivery {
+    let (path, mut body) = (format!("{CHANGE_PATH}&dry_run={dry_run}"), body.clone());
+    // The agent checks the proof against the body with this field.
+    body["dry_run"] = json!(dry_run);
+    let body = &agents.live.with_host_proof(body);
+    match agents.client.send(pod, Request { method: Method::POST, body: Some(body), ..Request::get(&path) }, CHANGE_TIMEOUT).await
+    {
         Ok(reply) => judge(reply.status, &reply.json().unwrap_or_default()),
         Err(error) => Delivery::Failed(error.to_string()),
     }
@@ -160,7 +176,7 @@ fn judge(status: StatusCode, reply: &Value) -> Delivery {
         _ if reply["code"] == regent_core::Reason::ConfigInvalid.code() => {
             Delivery::Invalid(reply["error"].as_str().unwrap_or_default().to_owned())
         }
-        // The change needs a restart, host access or newer agents.
+        // The change needs a restart or newer agents.
         StatusCode::OK | StatusCode::CONFLICT | StatusCode::UNPROCESSABLE_ENTITY => Delivery::NewPods,
         _ => Delivery::Failed(reply["error"].as_str().unwrap_or_default().to_owned()),
     }

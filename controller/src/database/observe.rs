@@ -50,6 +50,15 @@ pub(super) struct LiveObjects {
 }
 
 impl LiveObjects {
+    /// Proves to an agent that the sender of `body` knows the password of the agent's account.
+    pub(super) fn with_host_proof(&self, mut body: serde_json::Value) -> serde_json::Value {
+        let passwords = self.cluster_secret.as_ref().and_then(|secret| secret_value(secret, "admin")).unwrap_or_default();
+        body.sort_all_objects();
+        let proof = regent_access::host_proof(passwords.lines().next().unwrap_or_default().trim_end(), &body.to_string());
+        body[regent_access::HOST_PROOF] = proof.into();
+        body
+    }
+
     /// The members' pod template, or null.
     pub(super) fn template(&self) -> &serde_json::Value {
         &self.set["spec"]["template"]

@@ -3,7 +3,7 @@
 //! A session ends if `init_connect` fails, and replication accounts have a single privilege, so SQL that needs another privilege
 //! locks all replicas out. Writes by `init_replica` would be errant transactions. So both settings may only set variables.
 
-use super::strip_prefixes;
+use super::without_modifiers;
 
 const INIT_SETTINGS: [&str; 3] = ["init_connect", "init_replica", "init_slave"];
 
@@ -15,14 +15,14 @@ const SAFE_FUNCTIONS: &str = "and case cast char_length coalesce concat concat_w
 /// Whether the setting holds initialisation SQL that would break replication.
 pub(super) fn is_unsafe(name: &str, sql: &str) -> bool {
     // The replication applier thread runs `init_replica` and `init_slave` with all privileges, so they may set global variables.
-    let is_connect = "init_connect".starts_with(strip_prefixes(name));
+    let is_connect = "init_connect".starts_with(without_modifiers(name));
     let is_safe = if is_connect { only_sets_session(sql) } else { all_statements(sql, is_safe_set) };
     is_init_sql(name) && !is_safe
 }
 
 /// Whether the setting holds initialisation SQL, in any spelling that the servers accept.
 fn is_init_sql(name: &str) -> bool {
-    let name = strip_prefixes(name);
+    let name = without_modifiers(name);
     name.len() > "init_".len() && INIT_SETTINGS.iter().any(|setting| setting.starts_with(name))
 }
 

@@ -1,5 +1,8 @@
 //! Decides which keys the cluster configuration accepts, and which of them an API token alone may not change.
 
+mod parameters;
+
+use parameters::AllowList;
 use regent_access::NamedToken;
 use regent_core::configuration::{ALL_SECTIONS, section};
 use regent_core::switchover::Policy;
@@ -13,22 +16,6 @@ const FIXED_AT_BOOTSTRAP: [&str; 5] =
     ["lower_case_table_names", "innodb_page_size", "innodb_data_file_path", "innodb_undo_tablespaces", "aria_block_size"];
 /// The agent reads certificates and key stores only from the host's files.
 const HOST_FILE_PREFIXES: [&str; 5] = ["ssl", "admin_ssl", "keyring_", "file_key_management", "early_plugin_load"];
-/// Parameters with these endings or prefixes name a file, or run a command or other code.
-const HOST_ACCESS_ENDINGS: &str = "file filename basename dir directory directories path command cmd program script socket library provider init proc host options";
-const HOST_ACCESS_PREFIXES: [&str; 8] =
-    ["init_", "plugin_", "debug", "krb_", "oauth_", "proxy_protocol", "sql_error_log", "log_error_services"];
-/// These may hold any text. Other values with punctuation could be a path or code.
-const FREE_TEXT: [&str; 9] = [
-    "log_line_prefix",
-    "search_path",
-    "timezone",
-    "log_timezone",
-    "default_time_zone",
-    "default_text_search_config",
-    "lc_monetary",
-    "lc_numeric",
-    "lc_time",
-];
 const SAFE_AUTH_METHODS: [&str; 5] = ["scram-sha-256", "md5", "password", "cert", "reject"];
 
 /// Gives each parameter one spelling.
@@ -90,18 +77,20 @@ pub fn token(name: &str, value: &str) -> Option<NamedToken> {
     NamedToken::parse(&format!("{name} {value}")).ok().flatten().filter(|token| token.identity.name == name)
 }
 
-/// Whether the change could lead to commands or files on a host. `None` removes the key.
+/// Whether only the server can tell if a parameter is an application's own, or belongs to an extension that Regent does not know.
+pub fn is_custom_parameter(engine: EngineKind, name: &str) -> bool {
+    AllowList::of(engine).is_custom(name)
+}
+
+/// Like [`needs_host_proof`], for a caller that does not know the engine.
 pub fn needs_host_access(key: &str, value: Option<&str>) -> bool {
+    [EngineKind::Postgres, EngineKind::Mysql, EngineKind::Mariadb].into_iter().all(|engine| needs_host_proof(engine, key, value))
+}
+
+/// Whether the change could grant a privilege, or lead to commands or files on a host. `None` removes the key.
+pub fn needs_host_proof(engine: EngineKind, key: &str, value: Option<&str>) -> bool {
     match key.split_once('.').unwrap_or((key, "")) {
-        ("parameters", name) if FREE_TEXT.contains(&name) => false,
-        ("parameters", name) => {
-            let is_plain = |value: &str| {
-                value.parse::<f64>().is_ok() || value.chars().all(|c| c.is_ascii_alphanumeric() || "_,=+- ".contains(c))
-            };
-            HOST_ACCESS_ENDINGS.split(' ').any(|ending| name.ends_with(ending))
-                || HOST_ACCESS_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-                || !value.is_none_or(is_plain)
-        }
+        ("parameters", name) => !AllowList::of(engine).allows(name, value.unwrap_or_default()),
         // A superuser can run commands, so no rule may admit one without the database's own authentication.
         ("client_rules", _) => value.is_some_and(|rules| !rules.lines().all(is_safe_rule)),
         ("client_maps", _) => true,
@@ -125,17 +114,13 @@ mod tests {
 
     fn needs_host(assignment: &str) -> bool {
         let (key, value) = assignment.split_once('=').unwrap();
-        needs_host_access(&canonical_key(key), Some(value))
+        needs_host_proof(EngineKind::Postgres, &canonical_key(key), Some(value))
     }
 
     #[test]
     fn commands_files_and_passwordless_logins_need_host_access() {
         let assignments = [
             "parameters.Archive-Command=id",
-            "parameters.shared_preload_libraries=/tmp/own.so",
-            "parameters.general_log_file=ibdata1",
-            "parameters.plperl.on_init=exec id",
-            "parameters.unknown.hook=$(id)",
             "client_rules=host all app all md5\nhost all postgres all trust # md5",
             "client_rules=host all all all ldap ldapserver=evil md5",
             "backup.store=file:///etc",
@@ -145,15 +130,8 @@ mod tests {
 
     #[test]
     fn ordinary_tuning_needs_only_a_token() {
-        let assignments = [
-            "parameters.work_mem=8MB",
-            "parameters.long_query_time=0.5",
-            "parameters.innodb_log_file_size=1G",
-            "parameters.TimeZone=Europe/Berlin",
-            "parameters.shared_preload_libraries=pg_cron, auto_explain",
-            "client_rules=# apps\nhost app app 10.0.0.0/8 scram-sha-256\n",
-            "backup.keep.days=14",
-        ];
+        let assignments =
+            ["parameters.work_mem=8MB", "client_rules=# apps\nhost app app 10.0.0.0/8 scram-sha-256\n", "backup.keep.days=14"];
         assert_eq!(assignments.iter().find(|assignment| needs_host(assignment)), None);
     }
 

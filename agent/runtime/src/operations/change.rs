@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::api::{describe, host_access_error};
 use super::peer::{self, Presence, Request};
-use super::secrets::{self, Secrets};
+use super::secrets::{self, SecretValue, Secrets};
 use super::validate::Verdict;
 use super::{reconcile, settings, status};
 use crate::shared::Shared;
@@ -56,7 +56,7 @@ fn plan(
     for (key, value) in &request.set {
         let key = policy::canonical_key(key);
         let old_secret = current.values.get(&key).and_then(|old| secret_id(old));
-        if old_secret.is_some_and(|id| value == MASK || secrets.get(id) == Some(value)) {
+        if old_secret.is_some_and(|id| value == MASK || secrets.get(id) == Some(&SecretValue::new(value))) {
             patch.remove(&key);
         } else if value == MASK {
             errors.push(format!("{key}: replace {MASK} with the real value"));
@@ -67,7 +67,7 @@ fn plan(
         } else if is_secret(&key, value) {
             let id = regent_node::random::uuid();
             patch.insert(key, Some(secret_reference(&id)));
-            secrets.insert(id, value.clone());
+            secrets.insert(id, SecretValue::new(value));
         } else {
             patch.insert(key, Some(value.clone()));
         }
@@ -126,9 +126,9 @@ pub(super) async fn run(
     }
     // This precedes the validation, which already loads libraries and writes to the repository.
     if let Some(change) =
-        changes.iter().find(|change| !has_host_access && policy::needs_host_access(&change.key, change.new.as_deref()))
+        changes.iter().find(|change| !has_host_access && policy::needs_host_proof(engine, &change.key, change.new.as_deref()))
     {
-        return Err(host_access_error(&format!("changing {}", change.key)));
+        return Err(refusal(&change.key));
     }
     if let Some(settings) = &settings {
         backend.check_settings(settings).await?;
@@ -137,7 +137,7 @@ pub(super) async fn run(
     let verdicts = validate_everywhere(shared, &presence.present, &next, &secrets).await?;
     // Going back must work even while no server can run a check.
     if request.rollback_to.is_none() {
-        require_server_check(&changes, &verdicts, has_host_access)?;
+        require_server_check(engine, &changes, &verdicts, has_host_access)?;
     }
     let needs_restart: BTreeSet<&String> = verdicts.iter().flat_map(|verdict| &verdict.needs_restart).collect();
     (reply["changes"], reply["needs_restart"]) = (changes.iter().map(describe).collect(), json!(needs_restart));
@@ -186,7 +186,12 @@ async fn validate_everywhere(
 }
 
 /// At least one server must have accepted each new value.
-fn require_server_check(changes: &[Change], verdicts: &[Verdict], has_host_access: bool) -> Result<(), ActError> {
+fn require_server_check(
+    engine: EngineKind,
+    changes: &[Change],
+    verdicts: &[Verdict],
+    has_host_access: bool,
+) -> Result<(), ActError> {
     let is_for_server =
         |change: &&Change| change.new.is_some() && matches!(section(&change.key), "parameters" | "client_rules" | "client_maps");
     for change in changes.iter().filter(is_for_server) {
@@ -197,13 +202,18 @@ fn require_server_check(changes: &[Change], verdicts: &[Verdict], has_host_acces
                 Vec::from_iter(reasons).join("; ")
             )));
         }
-        // An option that is no variable may be another spelling of one that names a file.
         let name = change.key.trim_start_matches("parameters.");
-        if !has_host_access && verdicts.iter().all(|verdict| verdict.unlisted.contains(name)) {
-            return Err(host_access_error(&format!("changing {}", change.key)));
+        let is_of_extension = verdicts.iter().any(|verdict| verdict.unlisted.contains(name));
+        if !has_host_access && is_of_extension && policy::is_custom_parameter(engine, name) {
+            return Err(refusal(&change.key));
         }
     }
     Ok(())
+}
+
+fn refusal(key: &str) -> ActError {
+    let why = if section(key) == "parameters" { ", which is misspelt or not known to grant nothing," } else { "" };
+    host_access_error(&format!("changing {key}{why}"))
 }
 
 #[cfg(test)]
@@ -222,7 +232,7 @@ mod tests {
     fn secret_stays_out_of_the_replicated_state_and_is_kept_when_repeated_or_masked() {
         let mut secrets = Secrets::new();
         let first = apply(&Configuration::default(), json!({ "set": { "backup.options": "hunter2" } }), &mut secrets);
-        assert!(!json!(first).to_string().contains("hunter2") && secrets.values().eq(["hunter2"]));
+        assert!(!json!(first).to_string().contains("hunter2") && secrets.values().eq([&SecretValue::new("hunter2")]));
         for value in ["hunter2", MASK] {
             assert_eq!(
                 apply(&first, json!({ "unset": ["backup"], "set": { "backup.options": value } }), &mut secrets).values,

@@ -93,7 +93,7 @@ pub(super) async fn with_server(shared: &Shared, config: &Config, changed: &BTre
     drop(trial_server);
     let check = match check {
         Ok(check) => check,
-        Err(error) => return Ok(Verdict { unchecked: Some(error.detail), unlisted: changed.clone(), ..Verdict::default() }),
+        Err(error) => return Ok(Verdict { unchecked: Some(error.detail), ..Verdict::default() }),
     };
     ensure!(check.errors.is_empty(), secrets::redact(config, &check.errors.join("; ")));
     *validated = Some(input);

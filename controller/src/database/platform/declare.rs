@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use regent_access::{HOST_PROOF, host_proof};
 use regent_client::{Method, Request, StatusCode};
 use regent_core::declared::{self, Outcome, Outcomes, Removal};
 use regent_core::replies::ErrorReply;
@@ -13,7 +12,6 @@ use super::accounts::{EXPORTER, Login};
 use super::status::{Entry, State};
 use super::{Platform, Progress};
 use crate::cluster::objects::Kind;
-use crate::database::observe::secret_value;
 use crate::database::problem::Problem;
 use crate::database::serving::writable_pod;
 
@@ -120,10 +118,8 @@ impl Platform<'_> {
 
     /// An API token alone must not create an administrator, so the request also proves knowledge of the agent's password. Returns
     /// `None` if the agent is too old for the request.
-    pub(super) async fn send(&self, pod: &str, mut body: Value) -> Result<Option<Outcomes>, Problem> {
-        let passwords = self.live.cluster_secret.as_ref().and_then(|secret| secret_value(secret, "admin")).unwrap_or_default();
-        body.sort_all_objects();
-        body[HOST_PROOF] = json!(host_proof(passwords.lines().next().unwrap_or_default().trim_end(), &body.to_string()));
+    pub(super) async fn send(&self, pod: &str, body: Value) -> Result<Option<Outcomes>, Problem> {
+        let body = self.live.with_host_proof(body);
         let path = format!("{}?on_behalf_of=Database", declared::PATH);
         let request = Request { method: Method::POST, body: Some(&body), ..Request::get(&path) };
         let failed = |error: &dyn std::fmt::Display| Problem::new("Changing", format!("pod {pod}: {error}"));
