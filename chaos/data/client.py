@@ -1,6 +1,8 @@
 """A server as its own client programs see it."""
 
-from dataclasses import dataclass
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from commands import run
@@ -49,6 +51,18 @@ class Client:
 
     def lines(self, text: str, database: str = "app") -> list[str]:
         return self.sql(text, database).splitlines()
+
+    @contextmanager
+    def creating_functions(self) -> Iterator[None]:
+        """Lifts a new MariaDB cluster's ban on functions and triggers, so that the rest of a test runs with the default."""
+        variable = "@@GLOBAL.log_bin_trust_function_creators"
+        has_agent = "EXISTS (SELECT 1 FROM mysql.user WHERE user = 'regent')"
+        is_banned = ENGINE == "mariadb" and self.sql(f"SELECT NOT {variable} AND {has_agent}", "mysql") == "1"
+        if is_banned:
+            replace(self, user="regent").sql(f"SET {variable} = ON", "mysql")
+        yield
+        if is_banned:
+            replace(self, user="regent").sql(f"SET {variable} = OFF", "mysql")
 
     def now(self) -> str:
         return self.sql("SELECT clock_timestamp()" if POSTGRES else "SELECT CONCAT(UTC_TIMESTAMP(6), 'Z')")

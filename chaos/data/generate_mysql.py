@@ -57,7 +57,8 @@ def fill(db: Client, database: str, pool: list[str], rng: random.Random) -> None
     assert not empty, f"the pool has no value for {empty}"
     _fill_character_sets(db, database, rng)
     files = ["objects_mysql.sql"] + ["objects_mariadb.sql"] * (ENGINE == "mariadb")
-    db.sql(_LENIENT + "".join(Path(__file__).with_name(file).read_text() for file in files), database)
+    with db.creating_functions():
+        db.sql(_LENIENT + "".join(Path(__file__).with_name(file).read_text() for file in files), database)
 
 
 def _fill_character_sets(db: Client, database: str, rng: random.Random) -> None:

@@ -38,7 +38,8 @@ def test_a_copy_that_differs_fails_by_name_and_leaves_nothing(cluster):
 def test_a_copy_does_not_touch_or_name_the_original(cluster):
     db = cluster.db
     db.sql("CREATE DATABASE g; CREATE TABLE g.t (id INT PRIMARY KEY, x INT); CREATE PROCEDURE g.purge_all() DELETE FROM g.t")
-    db.sql("CREATE TRIGGER g.bad BEFORE INSERT ON g.t FOR EACH ROW SET NEW.x = 0")
+    with db.creating_functions():
+        db.sql("CREATE TRIGGER g.bad BEFORE INSERT ON g.t FOR EACH ROW SET NEW.x = 0")
     at = f"--at={cluster.archived()}"
     db.sql("DROP TRIGGER g.bad; CREATE DATABASE other")
     assert "Left out: procedure g.purge_all" in cluster.restore(at, "--only=g")

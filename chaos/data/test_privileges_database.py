@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 import releases
-from cluster import PROGRAMS, Cluster
-from commands import Failed, wait_for
-from machine import PASSWORD, POSTGRES, VERSIONS, Install
-from operating import wait_in_sync
+from cluster import PROGRAMS, SECRET, Cluster
+from commands import Failed, error_of, wait_for
+from machine import ENGINE, PASSWORD, POSTGRES, VERSIONS, Install
+from operating import replicas, wait_in_sync
 from standalone import Standalone
 from test_migration import adopt, cut_over
 
@@ -32,7 +32,9 @@ def as_app(db):
 def plant(db):
     if POSTGRES:
         db.sql(f"CREATE ROLE ops; {OTHER_OWNER}")
-    as_app(db).sql(TRIPWIRES)
+    # Whoever lets applications create functions on MariaDB accepts that its applier, which has no account, runs them.
+    with db.creating_functions():
+        as_app(db).sql(TRIPWIRES.replace("  SET GLOBAL", "  IF CURRENT_USER() = '@' THEN RETURN 1; END IF; SET GLOBAL"))
 
 
 def impose_settings(db):
@@ -100,10 +102,41 @@ def test_a_tripwire_fires_for_a_superuser(source):
     assert fired(source.home, source.db)
 
 
+@pytest.mark.engines("mysql", "mariadb")
+def test_the_applier_runs_nothing_of_an_application_by_default():
+    with Cluster(2, backups=False) as cluster:
+        wait_in_sync(cluster.start())
+        as_app(cluster.db).sql(TRIPWIRES, force=True)
+        cluster.db.sql("CREATE TABLE last (n int PRIMARY KEY)")
+        wait_for(
+            "the replica", lambda: fired(None, replicas(cluster)[0].admin()) or replicas(cluster)[0].admin().sql("DESC last")
+        )
+        assert_none_fired(cluster)
+        if ENGINE == "mariadb":
+            opt_out, warning = ("config", "set", "parameters.log_bin_trust_function_creators=ON"), "CREATE ROUTINE"
+            assert warning not in doctor(cluster) and "HostAccessNeeded" in error_of(lambda: cluster.ctl(*opt_out))
+            cluster.ctl(*opt_out, f"--admin-password-file={SECRET}")
+            as_app(cluster.db).sql("CREATE FUNCTION one() RETURNS int RETURN 1")
+            assert warning in doctor(cluster)
+
+
+def doctor(cluster):
+    return error_of(lambda: cluster.ctl("doctor")) or cluster.ctl("doctor")
+
+
+@pytest.mark.engines("postgres")
+def test_a_table_that_forces_row_security_is_compared(shop):
+    as_app(shop.db).sql("CREATE TABLE forced_orders (n int); INSERT INTO forced_orders VALUES (1)")
+    as_app(shop.db).sql("CREATE INDEX ON forced_orders ((n + trip('forced index')))")
+    as_app(shop.db).sql("ALTER TABLE forced_orders ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+    assert_verified(shop)
+    as_app(shop.db).sql("DROP TABLE forced_orders")
+
+
 def test_consistency_check(shop):
     assert_verified(shop)
     if POSTGRES:
-        assert "folded index ran as regent_check" in (shop.first.home / "log").read_text()
+        assert "folded index ran as regent_check_" in (shop.first.home / "log").read_text()
     with swapping(shop.db):
         assert_verified(shop)
 
@@ -138,6 +171,16 @@ def test_dropped_tables_return_with_their_owners_and_no_privilege_stays(shop):
     assert dumped("app") == before
     assert dumped("again") == before
     assert shop.db.sql("SELECT rolname FROM pg_roles WHERE rolname ~ '^regent_load_'") == ""
+
+
+@pytest.mark.engines("postgres")
+def test_a_superusers_partition_is_not_attached_with_the_functions_of_its_parent(shop):
+    shop.db.sql("SET ROLE NONE; CREATE DATABASE mixed OWNER app")
+    key = "CREATE FUNCTION key(n int) RETURNS int IMMUTABLE RETURN n; CREATE TABLE whole (n int) PARTITION BY LIST (key(n))"
+    as_app(shop.db).sql(key, "mixed")
+    shop.db.sql("CREATE TABLE part PARTITION OF whole DEFAULT", "mixed")
+    assert "several owners" in error_of(lambda: shop.restore(f"--at={shop.archived()}", "--only=mixed"))
+    assert "mixed_restored" not in shop.db.databases()
 
 
 @pytest.mark.engines("postgres")

@@ -5,8 +5,6 @@ CREATE FUNCTION trip(place text) RETURNS int DETERMINISTIC NO SQL SQL SECURITY I
 BEGIN
   DECLARE message text DEFAULT CONCAT('TRIPWIRE ', UPPER(place), ' ran as ', CURRENT_USER());
   DECLARE EXIT HANDLER FOR 1227 RETURN 1;
-  -- MariaDB's own replication applier has no account, and prepares each new view with all privileges.
-  IF CURRENT_USER() = '@' THEN RETURN 1; END IF;
   SET GLOBAL general_log_file = message;
   SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = message;
 END;;

@@ -6,7 +6,7 @@ BEGIN
     SET LOCAL ROLE NONE;
   EXCEPTION WHEN insufficient_privilege THEN NULL;
   END;
-  IF current_user <> 'regent_check' AND (pg_has_role('ops', 'MEMBER') OR has_table_privilege('pg_authid', 'SELECT')) THEN
+  IF pg_has_role('ops', 'MEMBER') OR has_table_privilege('pg_authid', 'SELECT') THEN
     RAISE WARNING 'TRIPWIRE % ran as %', upper(place), current_user;
     RAISE EXCEPTION 'TRIPWIRE % ran as %', upper(place), current_user;
   END IF;

@@ -16,7 +16,8 @@ from session import LOCK, SERVER_ID, SET_TENANT, Session
 from upstream import python_packages
 
 MYSQL = ENGINE == "mysql"
-SETTINGS = {"local_infile": "ON", "max_allowed_packet": "64M"} | ({"mysql_native_password": "ON"} if VERSION == "8.4" else {})
+SETTINGS = {"local_infile": "ON", "max_allowed_packet": "64M", "log_bin_trust_function_creators": "ON"}
+SETTINGS |= {"mysql_native_password": "ON"} if VERSION == "8.4" else {}
 DATABASE = {"server_settings": SETTINGS}
 PLUGINS = ["caching_sha2_password", "sha256_password"] * MYSQL + ["mysql_native_password"] * (not VERSION.startswith("9."))
 COM_RESET_CONNECTION = 0x1F

@@ -91,6 +91,12 @@ fn configuration_change(body: &Value) -> Value {
     summary
 }
 
+/// Whether [`configuration_change`] has left out a value. A summary that was shortened may have.
+fn hides_a_value(summary: &str) -> bool {
+    let is_hidden = |entry: &Value| entry.as_str().is_none_or(|entry| !entry.contains('='));
+    serde_json::from_str::<Value>(summary).map_or(true, |summary| summary["set"].as_array().into_iter().flatten().any(is_hidden))
+}
+
 pub(crate) async fn reply_json<T: serde::de::DeserializeOwned + Default>(reply: &Reply) -> T {
     let Ok(body) = reply.body().clone().collect().await;
     serde_json::from_slice(&body.to_bytes()).unwrap_or_default()
@@ -99,8 +105,9 @@ pub(crate) async fn reply_json<T: serde::de::DeserializeOwned + Default>(reply: 
 /// Completes the entry with the reply's status and error.
 pub(crate) async fn complete_entry(request: Request, path: &str, reply: &Reply) -> Request {
     let failure: ErrorReply = reply_json(reply).await;
-    // Keep only the error code for `/passwords`, because a parse error can quote the password.
-    let error = if path == "/passwords" { failure.code } else { shorten(&failure.error, TEXT_MAX) };
+    // An error can quote a part of a request's secret, so such a request keeps only the error's code.
+    let has_secret = matches!(path, "/passwords" | "/objects") || path == "/configuration" && hides_a_value(&request.parameters);
+    let error = if has_secret { failure.code } else { shorten(&failure.error, TEXT_MAX) };
     Request { status: Some(reply.status().as_u16()), error, ..request }
 }
 

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use crate::server_settings::canonical_name;
+
 /// The first segment of each key.
 pub const ALL_SECTIONS: &[&str] =
     &["parameters", "client_rules", "client_maps", "backup", "notifications", "tokens", "switchover", "warming"];
@@ -63,7 +65,7 @@ pub fn section(key: &str) -> &str {
 /// Whether the value must be kept from witnesses, the journal and API replies.
 #[must_use]
 pub fn is_secret(key: &str, value: &str) -> bool {
-    let (key, value) = (key.to_ascii_lowercase().replace('-', "_"), value.to_ascii_lowercase());
+    let (key, value) = (canonical_name(key), value.to_ascii_lowercase());
     match section(&key) {
         "backup" => matches!(key.as_str(), "backup.options" | "backup.key"),
         "notifications" => !key.ends_with(".format"),
@@ -71,10 +73,17 @@ pub fn is_secret(key: &str, value: &str) -> bool {
         // Shell commands and connection strings often carry credentials.
         "parameters" => {
             let endings = ["password", "passphrase", "pwd", "secret", "token", "key", "conninfo", "command", "url"];
-            endings.iter().any(|ending| key.ends_with(ending)) && !matches!(value.as_str(), "" | "on" | "off" | "0" | "1")
+            let is_switch = matches!(value.trim(), "" | "on" | "off" | "0" | "1" | "true" | "false" | "yes" | "no" | "force");
+            endings.iter().any(|ending| key.ends_with(ending)) && !is_switch
         }
         _ => false,
     }
+}
+
+/// [`is_secret`] for a database parameter.
+#[must_use]
+pub fn is_secret_parameter(name: &str, value: &str) -> bool {
+    is_secret(&format!("parameters.{name}"), value)
 }
 
 #[must_use]

@@ -53,6 +53,7 @@ pub mod replies;
 pub mod requests;
 pub mod restore;
 pub mod retry;
+pub mod server_log;
 pub mod server_settings;
 pub mod server_tls;
 pub mod serving;

@@ -26,6 +26,8 @@ pub const MOVE_IN: &str = "REGENT_MOVE_IN";
 pub const NOTIFICATIONS: &str = "REGENT_NOTIFICATIONS";
 /// The original command-line arguments of an adopted server, as JSON.
 pub const OLD_ARGUMENTS: &str = "REGENT_OLD_ARGUMENTS";
+/// The port on which the agent serves the metrics of the pod's exporter.
+pub const EXPORTER_PORT: &str = "REGENT_EXPORTER_PORT";
 /// Whether the agent samples sessions and statements for performance monitoring.
 pub const PERFORMANCE: &str = "REGENT_PERFORMANCE";
 /// kube-proxy's `minSyncPeriod`.
@@ -54,3 +56,9 @@ pub const VERIFY_PERCENT: &str = "REGENT_VERIFY_PERCENT";
 pub const IF_BACKUPS_EXIST: &str = "REGENT_IF_BACKUPS_EXIST";
 /// The owner and the reader of a `Database`.
 pub const EXTRA_ACCOUNTS: [&str; 2] = ["app_owner", "app_read"];
+
+/// The loopback port of an exporter whose metrics are served on `port`.
+#[must_use]
+pub fn local_exporter_port(port: u16) -> u16 {
+    port.saturating_add(1)
+}

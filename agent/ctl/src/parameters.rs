@@ -34,6 +34,15 @@ pub(crate) struct Drift {
     message: String,
 }
 
+impl Report {
+    /// Whether the parameter is configured, and off on every server that reports it.
+    pub(crate) fn is_off(&self, name: &str) -> bool {
+        let entries = self.parameters.iter().filter(|(option, _)| regent_core::server_settings::variable_name(option) == name);
+        let mut running = entries.flat_map(|(_, members)| members.values().filter_map(|each| each.running.as_deref())).peekable();
+        running.peek().is_some() && running.all(|value| value == "OFF")
+    }
+}
+
 impl Drift {
     pub(crate) fn text(&self) -> String {
         self.member.as_ref().map_or_else(|| self.message.clone(), |member| format!("{member}: {}", self.message))

@@ -5,7 +5,7 @@
 //!
 //! There is no `offline_mode`: clients are kept out by `init_connect` ([`launch`]), which every server starts with.
 
-mod accounts;
+pub(crate) mod accounts;
 mod adopt;
 mod copy;
 mod ddl_log;

@@ -13,7 +13,7 @@
 //! SIGTERM or switching semi-sync off would release commits that no replica has acknowledged. This module releases them only on
 //! an explicit request to wait for no replicas.
 
-mod accounts;
+pub(crate) mod accounts;
 mod adopt;
 mod agent_exit;
 mod auth_cache;
@@ -228,7 +228,8 @@ impl Lifecycle for Mysql {
         remove.push(password_recovery::INIT_FILE.into());
         let owned = server_settings::managed_mysql_family(EngineKind::Mysql);
         let files = self.config.wire.start_files(EngineKind::Mysql);
-        Start { args, env, files, remove, foreign, owned, cut_relay_log: true, ..Start::default() }
+        let start = Start { args, env, files, remove, foreign, owned, cut_relay_log: true, ..Start::default() };
+        crate::mysql_family::secret_options::move_to_file(start, &config.data_dir)
     }
 
     async fn start_as_former_primary(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {

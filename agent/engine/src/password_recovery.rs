@@ -29,8 +29,8 @@ pub struct PasswordReset {
 pub(crate) struct Dialect {
     /// The authentication clause for Regent's accounts.
     pub(crate) auth_clause: fn(&Secret) -> String,
-    /// The clauses that set a user account's password, each for a statement of its own.
-    pub(crate) user_auth_clauses: fn(&Secret) -> Vec<String>,
+    /// The statements that set the password of a user account, given as its name and host.
+    pub(crate) user_sql: fn((&str, &str), &Secret) -> Vec<String>,
     /// The read-only variable that also blocks the agent's writes.
     pub(crate) read_only_variable: &'static str,
     /// Statements to run before and after the reset, so that password policies do not reject a password.
@@ -68,8 +68,7 @@ impl Dialect {
         lines.push("SET @members = COALESCE(CONCAT('ALTER USER ', @members, ' PASSWORD EXPIRE NEVER'), 'DO 0')".to_owned());
         lines.extend(["PREPARE members FROM @members", "EXECUTE members", "DEALLOCATE PREPARE members"].map(str::to_owned));
         for (user, host, password) in user_accounts(config).filter(|(_, _, password)| *password == generated) {
-            let name = format!("{}@{}", literal(user), literal(host));
-            lines.extend((self.user_auth_clauses)(password).iter().map(|clause| format!("ALTER USER IF EXISTS {name} {clause}")));
+            lines.extend((self.user_sql)((user, host), password));
         }
         lines.push(self.policy_bypass_sql[1].to_owned());
         lines.push(format!("SET GLOBAL {} = ON", self.read_only_variable));
@@ -94,7 +93,9 @@ mod tests {
 
     const PLAIN: Dialect = Dialect {
         auth_clause: |password| format!("BY {}", literal(password.reveal())),
-        user_auth_clauses: |password| vec![format!("BY {}", literal(password.reveal()))],
+        user_sql: |(user, host), password| {
+            vec![format!("ALTER USER IF EXISTS {}@{} BY {}", literal(user), literal(host), literal(password.reveal()))]
+        },
         read_only_variable: "super_read_only",
         policy_bypass_sql: ["DO 0"; 2],
     };

@@ -340,6 +340,10 @@ impl Replication for Postgres {
         self.stop_streaming_at(host, wait_for, Call::new("freeze", deadline)).await
     }
 
+    async fn prepare_follow(&self, host: &dyn Host) -> Result<(), EngineError> {
+        self.store_pass_file(host).await
+    }
+
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError> {
         self.follow_upstream(upstream, Call::new("follow", deadline)).await
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use regent_core::EngineKind;
+use regent_core::configuration::is_secret_parameter;
 use regent_core::server_settings::canonical_name;
 use regent_supervisor::protocol::{Rpc, RpcReply};
 use tokio::time::{Instant, sleep};
@@ -40,6 +41,11 @@ pub(crate) async fn run(
             Ok(_) => return Err(EngineError::new(ACTION, Fault::Timeout, "the check did not finish")),
         }
     }
+}
+
+/// The value for the trial's command line, which other users can read. A server accepts any text for a secret.
+pub(crate) fn argument<'a>(name: &str, value: &'a str) -> &'a str {
+    if is_secret_parameter(name, value) { "secret" } else { value }
 }
 
 /// Reads `NAME=NUMBER` from the last line of the output.

@@ -44,12 +44,18 @@ pub struct Login {
 /// may be repeated.
 #[async_trait]
 pub trait UserAccounts: Send + Sync {
-    /// Changes an account's password on the serving primary. Existing connections stay open. Idempotent.
+    /// Changes an account's password on the serving primary. Existing connections stay open. Idempotent. It refuses an account
+    /// whose effective privileges are not known to be ordinary.
     ///
     /// # Errors
     /// [`Fault::Missing`]: there is no such account. [`Fault::Refused`]: the message gives the reason. Any other: the outcome is
     /// unknown.
     async fn renew_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError>;
+
+    /// Like [`Self::renew_password`], whatever the account's privileges. It is for callers with more rights than an API token.
+    async fn renew_any_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {
+        self.renew_password(request, deadline).await
+    }
 
     /// Removes expired old passwords on the serving primary. Returns the next expiry, in Unix seconds. Retry on an error.
     async fn end_old_passwords(&self, _now: u64, _deadline: Duration) -> Result<Option<u64>, EngineError> {
@@ -151,9 +157,10 @@ pub(crate) fn no_such_account(account: &str) -> EngineError {
     EngineError::new(ACTION, Fault::Missing, format!("there is no account '{account}'"))
 }
 
-/// The error for an administrator's account, whose password must not be changeable with mere access to the agents' API.
-pub(crate) fn admin_refused(account: &str) -> EngineError {
-    refused(format!("'{account}' has administrative privileges: change its password with SQL"))
+/// Mere access to the agents' API must not give the login of an account with an `unusual` privilege.
+pub(crate) fn require_ordinary(account: &str, unusual: Option<String>) -> Result<(), EngineError> {
+    let refusal = |privilege| format!("'{account}' has administrative privileges ({privilege}): change its password with SQL");
+    unusual.map_or(Ok(()), |privilege| Err(refused(refusal(privilege))))
 }
 
 /// The error for a second rotation, which would revoke the old password before its promised expiry.

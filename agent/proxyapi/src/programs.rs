@@ -5,7 +5,7 @@
 
 mod body;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +40,9 @@ pub const PREPARE_VARIABLES: &[&str] = &[
     "lc_time_names",
     "old_mode",
 ];
+
+/// Bounds the memory for references between programs. A program beyond it counts as unknown.
+const REFERENCES_MAX: usize = 500_000;
 
 /// The hash of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -87,6 +90,11 @@ impl Definition {
     pub fn new(kind: &str, name: &str, body: Option<&str>) -> Self {
         Self { kind: kind.to_owned(), name: name.to_owned(), body: body.map(str::to_owned) }
     }
+
+    fn key(&self) -> NameKey {
+        let key = NameKey::new(self.name.as_bytes());
+        if self.kind == "PROCEDURE" { key.of_procedure() } else { key }
+    }
 }
 
 impl StoredPrograms {
@@ -94,10 +102,16 @@ impl StoredPrograms {
     pub fn summarize(definitions: &[Definition]) -> Self {
         let mut callers: HashMap<NameKey, Vec<(NameKey, u16)>> = HashMap::new();
         let (mut pending, mut dynamic) = (Vec::new(), Vec::new());
-        for Definition { kind, name, body } in definitions {
-            let (key, is_procedure) = (NameKey::new(name.as_bytes()), kind == "PROCEDURE");
-            let key = if is_procedure { key.of_procedure() } else { key };
-            let findings = body::scan(body.as_deref().unwrap_or_default());
+        let (defined, mut references) = (definitions.iter().map(Definition::key).collect::<HashSet<_>>(), 0);
+        for definition @ Definition { kind, body, .. } in definitions {
+            let (key, is_procedure) = (definition.key(), kind == "PROCEDURE");
+            let mut findings = body::scan(body.as_deref().unwrap_or_default());
+            findings.names.retain(|name, _| defined.contains(name));
+            references += findings.names.len();
+            if references > REFERENCES_MAX {
+                findings.names.clear();
+                dynamic.push(key);
+            }
             let inherent = match kind.as_str() {
                 "SEQUENCE" => USES_SEQUENCE,
                 "DEFAULT" if body.is_none() => USES_SEQUENCE | SEQUENCE_VALUE,

@@ -9,6 +9,7 @@
 
 mod api;
 mod change;
+pub(crate) mod defaults;
 mod drift;
 pub(crate) mod parameters;
 pub(crate) mod peer;
@@ -18,7 +19,7 @@ pub(crate) mod record;
 pub(crate) mod requests;
 pub(crate) mod restart;
 mod save;
-mod secrets;
+pub(crate) mod secrets;
 pub(crate) mod settings;
 mod status;
 pub(crate) mod validate;

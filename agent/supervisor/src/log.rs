@@ -42,7 +42,7 @@ impl Log {
         self.forward(format!("regent-supervisor: {line}\n").into_bytes());
     }
 
-    /// Forwards the server's output unchanged.
+    /// Forwards the server's output.
     pub(crate) fn forward(&self, chunk: Vec<u8>) {
         self.recent.borrow_mut().push(&chunk);
         self.sinks.iter().for_each(|sink| sink.push(&chunk));

@@ -89,17 +89,17 @@ impl Upgrade {
         self.upgrade_server(id, older, newer, &after).await
     }
 
-    /// Creates a stored function as a canary: routines are the first to fail if the system tables belong to another version.
+    /// Creates a stored procedure as a canary: routines are the first to fail if the system tables belong to another version.
     async fn create_routine(&self) -> Result<()> {
         let router = self.targets.members.first().context("a member")?.router;
         let mut session = Session::open(&self.targets, router, QUERY_TIMEOUT).await?;
-        Ok(session.execute("CREATE FUNCTION made_before() RETURNS INT DETERMINISTIC RETURN 42".to_owned()).await?)
+        Ok(session.execute("CREATE PROCEDURE made_before() SELECT CAST(42 AS SIGNED)".to_owned()).await?)
     }
 
     async fn call_routine(&self, id: MemberId) -> Result<()> {
         let server = self.targets.members.iter().find(|target| target.member == id.0).context("its server")?.database;
         let mut session = Session::open(&self.targets, server, QUERY_TIMEOUT).await?;
-        let value = session.query_number("SELECT CAST(made_before() AS SIGNED)", QUERY_TIMEOUT).await?;
+        let value = session.query_number("CALL made_before()", QUERY_TIMEOUT).await?;
         ensure!(value == 42, "it returns {value}");
         Ok(())
     }

@@ -25,7 +25,7 @@ enum Check {
     EachMember(fn(&Facts, &MemberView) -> Verdicts),
 }
 
-const CHECKS: [(&str, Check); 19] = [
+const CHECKS: [(&str, Check); 20] = [
     ("primary", Check::Cluster(availability::check_primary)),
     ("quorum", Check::Cluster(availability::check_quorum)),
     ("failover", Check::Cluster(availability::check_failover)),
@@ -41,6 +41,7 @@ const CHECKS: [(&str, Check); 19] = [
     ("versions", Check::EachMember(hosts::check_version)),
     ("versions", Check::Cluster(hosts::check_mixed_versions)),
     ("parameters", Check::Cluster(parameters::check_drift)),
+    ("parameters", Check::Cluster(parameters::check_function_creators)),
     ("certificates", Check::EachMember(hosts::check_certificate)),
     ("backups", Check::Cluster(backups::check_repository)),
     ("backups", Check::EachMember(backups::check_replica_archiver)),

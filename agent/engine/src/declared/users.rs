@@ -93,7 +93,7 @@ impl Reconciler<'_> {
 
     async fn rotate(&self, user: &User, password: &str, keep_until: Option<u64>) -> Result<Login, EngineError> {
         let request = NewPassword { account: user.name.clone(), password: Secret::new(password), keep_until, now: self.now };
-        self.engine.user_accounts().renew_password(&request, STATEMENT_TIMEOUT).await
+        self.engine.user_accounts().renew_any_password(&request, STATEMENT_TIMEOUT).await
     }
 
     /// The user keeps its objects and privileges, because views and routines may run as it.

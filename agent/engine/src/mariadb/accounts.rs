@@ -18,7 +18,9 @@ pub(super) const CREATE_TABLES: &str = "CREATE DATABASE IF NOT EXISTS regent;\n\
 /// The SQL that resets lost passwords.
 pub(super) const PASSWORD_RESET_DIALECT: Dialect = Dialect {
     auth_clause,
-    user_auth_clauses: |password| vec![auth_clause(password)],
+    user_sql: |(user, host), password| {
+        vec![format!("ALTER USER IF EXISTS {}@{} {}", literal(user), literal(host), auth_clause(password))]
+    },
     read_only_variable: "read_only",
     // Turn strict validation off during the reset, so that password validation plugins accept a hash.
     policy_bypass_sql: [
@@ -27,7 +29,7 @@ pub(super) const PASSWORD_RESET_DIALECT: Dialect = Dialect {
     ],
 };
 
-pub(super) fn auth_clause(password: &Secret) -> String {
+pub(crate) fn auth_clause(password: &Secret) -> String {
     format!("IDENTIFIED VIA mysql_native_password USING '{}'", hash(password))
 }
 
@@ -50,23 +52,31 @@ pub(super) fn member_of(user: &str) -> Option<(MemberId, bool)> {
     Some((MemberId(number.parse().ok()?), number.len() == rest.len()))
 }
 
-/// Creates a member's replication accounts.
-///
-/// Writes the grant table directly, because a password validation plugin refuses weak passwords and also hashes
-/// (`strict_password_validation`). The passwords never expire, or `default_password_lifetime` would lock out all members on the
-/// same day.
+/// Writes an account without privileges into the grant table, because a password validation plugin refuses a hash in `CREATE USER`
+/// (`strict_password_validation`). It needs a `FLUSH PRIVILEGES`.
+fn insert_account_sql(user: &str, host: &str, password: &Secret) -> String {
+    format!(
+        "REPLACE INTO mysql.global_priv (Host, User, Priv) VALUES ({}, {}, JSON_OBJECT('access', 0, \
+         'plugin', 'mysql_native_password', 'authentication_string', '{}'));\n",
+        literal(host),
+        literal(user),
+        hash(password)
+    )
+}
+
+/// Replaces an account with one that has no privileges, whatever the password policy.
+pub(crate) fn replace_account_sql(user: &str, host: &str, password: &Secret) -> String {
+    let name = format!("{}@{}", literal(user), literal(host));
+    let insert = insert_account_sql(user, host, password);
+    format!("DROP USER IF EXISTS {name}; {insert}FLUSH PRIVILEGES; ALTER USER {name} PASSWORD EXPIRE NEVER")
+}
+
+/// Creates a member's replication accounts. The passwords never expire, or `default_password_lifetime` would lock out all members
+/// on the same day.
 pub(super) fn member_sql(config: &Config, member: MemberId) -> String {
-    let password = literal(config.replication_password.reveal());
-    let names = [true, false].map(|acknowledges| literal(&receiver_account(member, acknowledges)));
-    let mut sql: String = names
-        .iter()
-        .map(|name| {
-            format!(
-                "REPLACE INTO mysql.global_priv (Host, User, Priv) VALUES ('%', {name}, JSON_OBJECT('access', 0, \
-                 'plugin', 'mysql_native_password', 'authentication_string', CONCAT('*', UPPER(SHA1(UNHEX(SHA1({password})))))));\n"
-            )
-        })
-        .collect();
+    let users = [true, false].map(|acknowledges| receiver_account(member, acknowledges));
+    let names = users.each_ref().map(|user| literal(user));
+    let mut sql: String = users.iter().map(|user| insert_account_sql(user, "%", &config.replication_password)).collect();
     sql.push_str("FLUSH PRIVILEGES;\n");
     sql.extend(names.iter().map(|name| {
         format!("GRANT REPLICATION SLAVE ON *.* TO {name}@'%';\nALTER USER {name}@'%' ACCOUNT UNLOCK PASSWORD EXPIRE NEVER;\n")
@@ -140,7 +150,7 @@ pub(super) const BYPASS_PRIVILEGES: &str = "READ_ONLY ADMIN, CONNECTION ADMIN, B
 
 /// Creates `root`, as users of the container image expect.
 fn root_sql(password: &Secret, host: &str) -> String {
-    let auth = format!("IDENTIFIED VIA mysql_native_password USING PASSWORD({})", literal(password.reveal()));
+    let auth = auth_clause(password);
     let hosts = std::collections::BTreeSet::from([host, "localhost"]);
     let account = |host: &str| {
         let name = format!("'root'@{}", literal(host));
@@ -156,11 +166,8 @@ fn root_sql(password: &Secret, host: &str) -> String {
 fn application_sql(application: &Application, owner_password: &Secret) -> String {
     let pattern = identifier(&escape_wildcards(&application.database));
     let account = |(user, password, privileges): (&str, Secret, &str)| {
-        let (user, password) = (format!("{}@'%'", literal(user)), literal(password.reveal()));
-        format!(
-            "CREATE USER {user} IDENTIFIED VIA mysql_native_password USING PASSWORD({password});\n\
-             GRANT {privileges} ON {pattern}.* TO {user};\n"
-        )
+        let (user, login) = (format!("{}@'%'", literal(user)), auth_clause(&password));
+        format!("CREATE USER {user} {login};\nGRANT {privileges} ON {pattern}.* TO {user};\n")
     };
     let privileges = application.owner.as_ref().map_or("ALL PRIVILEGES", |_| user_accounts::WRITE_PRIVILEGES);
     let main = (application.user.as_str(), application.password.clone(), privileges);

@@ -93,7 +93,7 @@ fn script_context(config: &Config, owner: &Secret) -> bootstrap::ScriptContext {
         config,
         "mariadb",
         &config.run_dir.join("mariadb.sock"),
-        launch::start(config),
+        launch::start_for_setup(config),
         &options,
         owner,
     )

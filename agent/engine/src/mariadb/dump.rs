@@ -86,7 +86,8 @@ pub(super) async fn copy_source(
                 sink.run(&placeholder.create_sql.join("; ")).await?;
             }
         }
-        let creator = TaskAccount("regent_views", "127.0.0.1").create(&local, &[VIEW_GRANTS]).await?;
+        let creator =
+            TaskAccount("regent_views", "127.0.0.1").create(regent_core::EngineKind::Mariadb, &local, &[VIEW_GRANTS]).await?;
         let views = dump::copy_server(&mut source, &mut sink, excluded).await?;
         dump::create_programs(views, &mut Sink::connect(&creator, None).await?).await?;
         sink.run(&format!("SET GLOBAL gtid_slave_pos = {}; {}", literal(&position), finish_sql(&loader, members))).await
@@ -105,7 +106,8 @@ async fn connect_as_reader(login: &Target, member: MemberId) -> Result<Source, E
     }
     let name = format!("regent_read_{}", member.0);
     let account = TaskAccount(&name, "%");
-    let source = async { Source::connect(&account.create(login, &[READ_GRANTS]).await?).await }.await;
+    let source =
+        async { Source::connect(&account.create(regent_core::EngineKind::Mariadb, login, &[READ_GRANTS]).await?).await }.await;
     account.remove(login).await.and(source)
 }
 
@@ -173,7 +175,7 @@ fn dump_job(loader: &Config, (endpoint, ca_pem): (&SourceEndpoint, Option<String
     let mut args: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     args.push(dump_args.len().to_string());
     args.extend(dump_args);
-    args.extend(launch::start(loader).args);
+    args.extend(launch::start_for_setup(loader).args);
     args.extend(LOADER_OPTIONS.map(str::to_owned));
     args.push(format!("--tmpdir={}", run_dir.display()));
     args.push(format!("--socket={}", socket(loader).display()));

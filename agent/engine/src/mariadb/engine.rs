@@ -77,7 +77,7 @@ impl Lifecycle for Mariadb {
             *lock = None;
         }
         self.upgrade_checked.store(false, Ordering::Relaxed);
-        launch::start(&self.admin.live.start())
+        crate::mysql_family::secret_options::move_to_file(launch::start(&self.admin.live.start()), &self.config.data_dir)
     }
 
     async fn start_as_former_primary(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {

@@ -54,7 +54,7 @@ async fn last_commit(host: &dyn Host, config: &Config) -> Result<Option<(String,
     ) {
         return Ok(None);
     }
-    let mut args = launch::start(config).args;
+    let mut args = launch::start_for_setup(config).args;
     // On exit the server deletes its DDL recovery log, which the real start needs to undo interrupted DDL. So give this run a
     // dummy path.
     args.extend([format!("--log-ddl-recovery={}", config.run_dir.join("no-ddl.log").display()), ABORT_OPTION.to_owned()]);

@@ -6,6 +6,7 @@ use regent_supervisor::protocol::{Start, StartRepair};
 use regent_supervisor::relay::RELAY_LOG;
 
 use crate::config::{Config, other_engine_files};
+use crate::mysql_family::secret_options;
 use crate::{password_recovery, replication_tls};
 
 /// The `init_connect` statement while clients are kept out. The server ends every new session in which the statement fails. It
@@ -78,7 +79,7 @@ pub(super) fn start(config: &Config) -> Start {
         "--loose-slave-connections-needed-for-purge=0".to_owned(),
         // Annotations add an event per statement, which slows commits: a replica syncs every event before it acknowledges.
         "--binlog-annotate-row-events=OFF".to_owned(),
-        // Safe, because the binlog has rows, not statements.
+        // Older clusters depend on this. A new one turns it off in its configuration.
         "--log-bin-trust-function-creators=ON".to_owned(),
         // The agent enables the scheduler only on the primary. See `wants_events`.
         "--event-scheduler=OFF".to_owned(),
@@ -116,6 +117,12 @@ pub(super) fn start(config: &Config) -> Start {
         mend: Some(StartRepair::RelayLogs),
         ..Start::default()
     }
+}
+
+/// Like [`start`], for a server that only prepares a data directory.
+pub(super) fn start_for_setup(config: &Config) -> Start {
+    let start = start(config);
+    Start { args: secret_options::remove(start.args), ..start }
 }
 
 /// The managed options whose values are the same for every member.

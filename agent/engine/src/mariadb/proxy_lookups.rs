@@ -34,7 +34,7 @@ impl ProxyLookups for Mariadb {
         let mut session = self.lookups.lock(&call).await?;
         let limit = format!("SET STATEMENT max_statement_time = {} FOR", deadline.as_secs_f32());
         let programs = session.rows(&call, &format!("{limit} {}", stored_programs::query(&[ROUTINES, TRIGGERS, VIEWS]))).await?;
-        let mut definitions: Vec<_> = programs.iter().map(stored_programs::parse_definition).collect();
+        let mut definitions = stored_programs::parse(programs, &call)?;
         let tables = session.rows(&call, &format!("{limit} {TABLES}")).await?;
         let (sequences, tables): (Vec<_>, Vec<_>) = tables.iter().partition(|row| row.text("table_type") == "SEQUENCE");
         definitions.extend(sequences.iter().map(|row| Definition::new("SEQUENCE", row.text("table_name"), Some(""))));

@@ -342,7 +342,7 @@ async fn change_source(
         verify = u8::from(verify),
         heartbeat = upstream.heartbeat_ms as f64 / 1000.0,
     );
-    sql.run(call, &batch).await?;
+    sql.run_with_secret(call, &batch).await?;
     config.replication_password.mark_on_receiver();
     await_receiver(sql, call, upstream).await
 }

@@ -4,14 +4,15 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use regent_core::EngineKind;
 use tokio::sync::MutexGuard;
 
 use super::Mariadb;
 use crate::Secret;
 use crate::declared::{AccountChanges, AccountList};
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::declared;
 use crate::mysql_family::session::{Call, Row, Session, literal};
+use crate::mysql_family::{declared, effective_privileges};
 use crate::user_accounts;
 use crate::user_accounts::{
     ACTION, COPY_ACTION, Login, NewPassword, StoredPasswords, UserAccounts, native_hash, old_password_valid_error, refused,
@@ -24,12 +25,6 @@ const PLUGIN: &str = "mysql_native_password";
 fn account_columns() -> String {
     format!(
         "User AS name, Host AS host, JSON_VALUE(Priv, '$.plugin') AS plugin, JSON_VALUE(Priv, '$.authentication_string') AS stored, \
-         (SELECT 'Y' IN (u.Super_priv, u.Create_user_priv, u.Grant_priv, u.Insert_priv, u.Update_priv, u.Delete_priv, u.File_priv, \
-         u.Shutdown_priv) FROM mysql.user u WHERE u.User = p.User AND u.Host = p.Host) \
-         OR EXISTS (SELECT 1 FROM mysql.db d WHERE d.User = p.User AND d.Host = p.Host AND d.Db IN ('mysql', '%') \
-         AND 'Y' IN (d.Insert_priv, d.Update_priv)) OR EXISTS (SELECT 1 FROM mysql.roles_mapping m JOIN mysql.user r \
-         ON r.User = m.Role AND r.Host = '' WHERE m.User = p.User AND m.Host = p.Host \
-         AND 'Y' IN (r.Super_priv, r.Create_user_priv, r.Grant_priv, r.Insert_priv, r.Update_priv)) AS powerful, \
          IF(JSON_COMPACT(JSON_QUERY(Priv, '$.auth_or')) = '[{{}}]', 0, COALESCE(JSON_LENGTH(Priv, '$.auth_or'), 0)) AS ways, \
          JSON_VALUE(Priv, '$.{OLD_PASSWORD_KEY}.until') AS until, \
          JSON_UNQUOTE(JSON_SEARCH(Priv, 'one', JSON_VALUE(Priv, '$.{OLD_PASSWORD_KEY}.hash'), NULL, '$.auth_or')) AS place"
@@ -95,13 +90,23 @@ impl UserAccounts for Mariadb {
 
     async fn renew_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {
         let call = Call::new(ACTION, deadline);
+        let unusual = effective_privileges::unusual(
+            EngineKind::Mariadb,
+            &mut self.binlog_target.connect(&call).await?,
+            &call,
+            &request.account,
+        )
+        .await?;
+        user_accounts::require_ordinary(&request.account, unusual)?;
+        self.renew_any_password(request, deadline).await
+    }
+
+    async fn renew_any_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {
+        let call = Call::new(ACTION, deadline);
         let filter = format!("User = {} AND JSON_VALUE(Priv, '$.is_role') IS NULL", literal(&request.account));
         let accounts = self.accounts_where(&filter, &call).await?;
         if accounts.is_empty() {
             return Err(user_accounts::no_such_account(&request.account));
-        }
-        if accounts.iter().any(|account| account.flag("powerful")) {
-            return Err(user_accounts::admin_refused(&request.account));
         }
         let hash = native_hash(request.password.reveal());
         let changes: Result<Vec<_>, _> = accounts.iter().map(|account| rotate_sql(account, request, &hash)).collect();

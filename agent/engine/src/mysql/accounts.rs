@@ -21,11 +21,13 @@ use crate::password_recovery::Dialect;
 use crate::{user_accounts, verify};
 
 pub(super) const CLONE_ACCOUNT: &str = "regent_clone";
+const SHA2: &str = "caching_sha2_password";
+const NATIVE: &str = "mysql_native_password";
 
 /// The SQL that resets lost passwords. A user account also keeps its old password.
 pub(super) const PASSWORD_RESET_DIALECT: Dialect = Dialect {
     auth_clause,
-    user_auth_clauses: |password| vec![format!("IDENTIFIED BY {} RETAIN CURRENT PASSWORD", literal(password.reveal()))],
+    user_sql: |account, password| reset_user_sql(account, password, " RETAIN CURRENT PASSWORD"),
     read_only_variable: "super_read_only",
     // No policy needs to be disabled, because password policies cannot inspect a hash.
     policy_bypass_sql: ["DO 0"; 2],
@@ -33,11 +35,25 @@ pub(super) const PASSWORD_RESET_DIALECT: Dialect = Dialect {
 
 /// The password in a backup may have been revoked since, so a restore keeps none.
 pub(super) const RESTORE_DIALECT: Dialect = Dialect {
-    user_auth_clauses: |password| {
-        vec![format!("IDENTIFIED BY {}", literal(password.reveal())), "DISCARD OLD PASSWORD".to_owned()]
+    user_sql: |account @ (user, host), password| {
+        let discard = format!("ALTER USER IF EXISTS {}@{} DISCARD OLD PASSWORD", literal(user), literal(host));
+        [reset_user_sql(account, password, ""), vec![discard]].concat()
     },
     ..PASSWORD_RESET_DIALECT
 };
+
+/// Sets a password by the hash for the account's plugin, if the account exists.
+fn reset_user_sql((user, host): (&str, &str), password: &Secret, suffix: &str) -> Vec<String> {
+    let (user, host) = (literal(user), literal(host));
+    let alter = |plugin| literal(&format!("ALTER USER {user}@{host} {}{suffix}", auth_clause_for(plugin, password)));
+    let choose = format!(
+        "SET @reset = COALESCE((SELECT CASE plugin WHEN '{NATIVE}' THEN {} WHEN '{SHA2}' THEN {} END FROM mysql.user \
+         WHERE user = {user} AND host = {host}), 'DO 0')",
+        alter(NATIVE),
+        alter(SHA2)
+    );
+    vec![choose, "PREPARE reset_user FROM @reset".to_owned(), "EXECUTE reset_user".to_owned()]
+}
 
 /// What `probe_write` writes.
 pub(super) const PROBE: &str = "INSERT INTO regent.probe (id, at) VALUES (1, NOW(6)) ON DUPLICATE KEY UPDATE at = NOW(6)";
@@ -115,7 +131,7 @@ pub(super) const BYPASS_PRIVILEGES: &str =
 
 /// Creates `root`, as users of the container image expect, with all privileges except those that bypass fencing.
 fn root_sql(password: &Secret, host: &str) -> Vec<String> {
-    let login = format!("IDENTIFIED WITH caching_sha2_password BY {}", literal(password.reveal()));
+    let login = auth_clause(password);
     let revoke = |name: &str| format!("REVOKE {BYPASS_PRIVILEGES} ON *.* FROM {name}");
     let (local, remote) = ("'root'@'localhost'", format!("'root'@{}", literal(host)));
     let mut lines = vec![format!("ALTER USER {local} {login} ACCOUNT UNLOCK"), revoke(local)];
@@ -154,24 +170,27 @@ fn create_internal_user(user: &str, host: &str, password: &Secret) -> String {
     format!("CREATE USER IF NOT EXISTS '{user}'@'{host}' {} PASSWORD EXPIRE NEVER", auth_clause(password))
 }
 
-/// Sets the password by its hash, which no policy can inspect.
-pub(super) fn auth_clause(password: &Secret) -> String {
-    format!("IDENTIFIED WITH caching_sha2_password AS '{}'", hash::generate(password.reveal()))
+/// Sets the password by its hash, so that no log can show it. No policy can inspect it either.
+pub(crate) fn auth_clause(password: &Secret) -> String {
+    auth_clause_for(SHA2, password)
 }
 
-/// Creates a user account, whose password must meet the user's policies.
+pub(super) fn auth_clause_for(plugin: &str, password: &Secret) -> String {
+    let hash = if plugin == NATIVE { user_accounts::native_hash(password.reveal()) } else { hash::generate(password.reveal()) };
+    format!("IDENTIFIED WITH {plugin} AS '{hash}'")
+}
+
 fn create_user(user: &str, host: &str, password: &Secret) -> String {
-    let password = literal(password.reveal());
-    format!("CREATE USER {}@'{host}' IDENTIFIED WITH caching_sha2_password BY {password}", literal(user))
+    format!("CREATE USER {}@'{host}' {}", literal(user), auth_clause(password))
 }
 
-/// Resets the user's `sql_mode`, which also applies to the init file. With `NO_BACKSLASH_ESCAPES`, a password would gain an extra
+/// Resets the user's `sql_mode`, which also applies to the init file. With `NO_BACKSLASH_ESCAPES`, a name would gain an extra
 /// backslash.
 const PREAMBLE: &str = "SET SESSION sql_mode = '';\n";
 
 /// Formats statements for `--init-file`, one per line.
 pub(super) fn init_file(lines: &[String]) -> String {
-    // Escape line breaks, because one in a password would end the statement.
+    // Escape line breaks, because one in a name would end the statement.
     let line = |line: &String| line.replace('\n', "\\n").replace('\r', "\\r") + ";\n";
     std::iter::once(PREAMBLE.to_owned()).chain(lines.iter().map(line)).collect()
 }
@@ -212,8 +231,8 @@ mod tests {
     }
 
     #[test]
-    fn a_line_feed_in_a_password_does_not_end_the_statement() {
-        let line = create_user("app", "localhost", &Secret::new("a\nb'c"));
+    fn a_line_feed_in_a_name_does_not_end_the_statement() {
+        let line = create_user("a\nb'c", "localhost", &Secret::new("x"));
         assert_eq!(init_file(&[line]).lines().count(), 2, "the file has one preamble line and one statement");
     }
 }

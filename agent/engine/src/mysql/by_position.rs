@@ -126,7 +126,7 @@ impl Mysql {
                     (self.receiver_options(endpoint), state.file_pos().ok_or_else(lost)?.change_source_options());
                 let sql =
                     format!("RESET REPLICA ALL; {ack_sql}; CHANGE REPLICATION SOURCE TO {options}, {applied}; START REPLICA");
-                session.run(call, &sql).await?;
+                session.run_with_secret(call, &sql).await?;
                 self.config.replication_password.mark_on_receiver();
             }
         }

@@ -46,7 +46,7 @@ impl ProxyLookups for Mysql {
     async fn stored_programs(&self, deadline: Duration) -> Result<Option<Vec<Definition>>, EngineError> {
         let call = Call::new("list stored programs", deadline);
         let rows = self.lookups.lock(&call).await?.rows(&call, &stored_programs::query(&[ROUTINES, TRIGGERS, VIEWS])).await?;
-        Ok(Some(rows.iter().map(stored_programs::parse_definition).collect()))
+        stored_programs::parse(rows, &call).map(Some)
     }
 
     async fn account_rules(&self, deadline: Duration) -> Result<Vec<Rule>, EngineError> {

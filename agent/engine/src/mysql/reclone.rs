@@ -275,7 +275,7 @@ impl Mysql {
 async fn clone_when_free(session: &mut Session, call: &Call, sql: &str) -> Result<(), SqlError> {
     let until = Instant::now() + DONOR_WAIT;
     loop {
-        match session.run(call, sql).await {
+        match session.run_with_secret(call, sql).await {
             Err(failed) if failed.error.detail.contains(DONOR_BUSY) && Instant::now() < until => {}
             result => return result,
         }

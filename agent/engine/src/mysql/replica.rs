@@ -234,7 +234,7 @@ impl Mysql {
             "STOP REPLICA; {ack_sql}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA IO_THREAD; \
              {SOURCE_SEMI_SYNC_OFF}; START REPLICA SQL_THREAD"
         );
-        Ok(session.run(call, &sql).await?)
+        Ok(session.run_with_secret(call, &sql).await?)
     }
 
     /// Points the receiver at the new source while the applier runs, and starts both.
@@ -249,7 +249,7 @@ impl Mysql {
         let options = self.receiver_options(upstream);
         if state.channel.is_none() {
             let sql = format!("{ack_sql}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA");
-            return Ok(session.run(call, &sql).await?);
+            return Ok(session.run_with_secret(call, &sql).await?);
         }
         let start = "STOP REPLICA IO_THREAD; START REPLICA SQL_THREAD";
         if let Err(failed) = session.run(call, start).await {
@@ -262,7 +262,7 @@ impl Mysql {
             let sql = format!(
                 "RESET REPLICA ALL; {ack_sql}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA"
             );
-            return Ok(session.run(call, &sql).await?);
+            return Ok(session.run_with_secret(call, &sql).await?);
         }
         let state = State::read(session, call).await?;
         let channel = state.channel.as_ref().ok_or_else(|| call.error(Fault::Server, "the channel has vanished"))?;
@@ -275,7 +275,7 @@ impl Mysql {
             return Err(call.error(fault, format!("the applier is not running: {}", channel.applier_error.1)));
         }
         let sql = format!("{ack_sql}; CHANGE REPLICATION SOURCE TO {options}; START REPLICA IO_THREAD");
-        Ok(session.run(call, &sql).await?)
+        Ok(session.run_with_secret(call, &sql).await?)
     }
 
     /// The connection options for `CHANGE REPLICATION SOURCE`. Always lists every option, because omitted ones would revert to

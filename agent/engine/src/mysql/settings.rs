@@ -11,7 +11,7 @@ use regent_core::server_settings::{canonical_name, is_applied};
 use regent_core::settings::Acknowledge;
 
 use crate::config::Config;
-use crate::mysql_family::external_files;
+use crate::mysql_family::{external_files, secret_options};
 
 /// Overrides a named time zone, with which a server that has no time zone tables would not start.
 const SYSTEM_TIME_ZONE: &str = "--default-time-zone=SYSTEM";
@@ -90,10 +90,9 @@ pub(super) fn recipient_args(config: &Config, data: &str) -> Vec<String> {
 }
 
 /// The user's options, without those that put files outside the data directory ([`external_files`]).
-fn single_dir_options(config: &Config) -> impl Iterator<Item = String> {
-    user_settings(config)
-        .filter(|(name, _)| !external_files::is_external_path(EngineKind::Mysql, name))
-        .map(|(name, value)| user_option(name, value))
+fn single_dir_options(config: &Config) -> Vec<String> {
+    let settings = user_settings(config).filter(|(name, _)| !external_files::is_external_path(EngineKind::Mysql, name));
+    secret_options::remove(settings.map(|(name, value)| user_option(name, value)).collect())
 }
 
 fn option(name: &str, value: &str) -> String {

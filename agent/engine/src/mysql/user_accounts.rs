@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use regent_core::EngineKind;
 
+use super::accounts::auth_clause_for;
 use super::{Mysql, hash};
 use crate::Secret;
 use crate::declared::{AccountChanges, AccountList};
 use crate::error::EngineError;
-use crate::mysql_family::declared;
 use crate::mysql_family::session::{Call, Row, literal};
+use crate::mysql_family::{declared, effective_privileges};
 use crate::user_accounts;
 use crate::user_accounts::{
     ACTION, COPY_ACTION, Login, NewPassword, StoredPasswords, UserAccounts, native_hash, old_password_valid_error, refused,
@@ -23,12 +25,6 @@ const UNUSABLE_HASH: &str = "$A$005$THISISACOMBINATIONOFINVALIDSALTANDPASSWORDTH
 fn account_columns() -> String {
     format!(
         "user AS name, host, plugin, HEX(authentication_string) AS hashed, \
-         'Y' IN (Super_priv, Create_user_priv, Grant_priv, Insert_priv, Update_priv, Delete_priv, File_priv, Shutdown_priv, \
-         Create_role_priv) \
-         OR EXISTS (SELECT 1 FROM mysql.db d WHERE d.User = u.User AND d.Host = u.Host AND d.Db IN ('mysql', '%') \
-         AND 'Y' IN (d.Insert_priv, d.Update_priv)) OR EXISTS (SELECT 1 FROM mysql.role_edges e JOIN mysql.user r \
-         ON r.User = e.FROM_USER AND r.Host = e.FROM_HOST WHERE e.TO_USER = u.User AND e.TO_HOST = u.Host \
-         AND 'Y' IN (r.Super_priv, r.Create_user_priv, r.Grant_priv, r.Insert_priv, r.Update_priv)) AS powerful, \
          JSON_CONTAINS_PATH(COALESCE(user_attributes, '{{}}'), 'one', '$.additional_password') AS twofold, \
          JSON_UNQUOTE(JSON_EXTRACT(user_attributes, '$.metadata.{EXPIRY_KEY}')) AS until"
     )
@@ -98,6 +94,15 @@ impl UserAccounts for Mysql {
 
     async fn renew_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {
         let call = Call::new(ACTION, deadline);
+        let unusual =
+            effective_privileges::unusual(EngineKind::Mysql, &mut *self.unlogged.lock(&call).await?, &call, &request.account)
+                .await?;
+        user_accounts::require_ordinary(&request.account, unusual)?;
+        self.renew_any_password(request, deadline).await
+    }
+
+    async fn renew_any_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {
+        let call = Call::new(ACTION, deadline);
         self.require_acks(&call).await?;
         let mut session = self.marker.lock(&call).await?;
         // Reads the accounts only after locking the `marker` connection, which an earlier attempt may still hold. Otherwise this
@@ -106,9 +111,6 @@ impl UserAccounts for Mysql {
         let accounts = self.unlogged.lock(&call).await?.rows(&call, &sql).await?;
         if accounts.is_empty() {
             return Err(user_accounts::no_such_account(&request.account));
-        }
-        if accounts.iter().any(|account| account.flag("powerful")) {
-            return Err(user_accounts::admin_refused(&request.account));
         }
         let password = request.password.reveal();
         let mut changes = Vec::new();
@@ -178,16 +180,16 @@ fn has_password(account: &Row, password: &str) -> Result<bool, EngineError> {
 }
 
 fn rotate_sql(account: &Row, request: &NewPassword) -> Result<Vec<String>, EngineError> {
-    let (name, password) = (quoted_account(account), literal(request.password.reveal()));
+    let (name, login) = (quoted_account(account), auth_clause_for(account.text("plugin"), &request.password));
     let Some(until) = request.keep_until else {
-        return Ok(vec![format!("ALTER USER IF EXISTS {name} IDENTIFIED BY {password}"), expire_sql(account)]);
+        return Ok(vec![format!("ALTER USER IF EXISTS {name} {login}"), expire_sql(account)]);
     };
     // Never overwrite a valid old password. One without an expiry comes from the user's own RETAIN CURRENT PASSWORD.
     if account.flag("twofold") && account.number("until").is_none_or(|until| until > request.now) {
         return Err(old_password_valid_error(account.text("name")));
     }
     let attribute = literal(&format!("{{\"{EXPIRY_KEY}\": {until}}}"));
-    Ok(vec![format!("ALTER USER IF EXISTS {name} IDENTIFIED BY {password} RETAIN CURRENT PASSWORD ATTRIBUTE {attribute}")])
+    Ok(vec![format!("ALTER USER IF EXISTS {name} {login} RETAIN CURRENT PASSWORD ATTRIBUTE {attribute}")])
 }
 
 fn expire_sql(account: &Row) -> String {

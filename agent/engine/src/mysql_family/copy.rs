@@ -7,6 +7,7 @@
 mod create_table;
 mod program;
 mod rows;
+mod script_text;
 mod sink;
 mod table;
 

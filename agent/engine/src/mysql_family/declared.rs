@@ -8,7 +8,7 @@ use super::clients;
 use super::session::{Call, PersistentConnection, Row, Session, SqlError, escape_wildcards, identifier, literal};
 use crate::EngineError;
 use crate::declared::{ACTION, AccountList, Catalog, Grants, STATEMENT_TIMEOUT, refused};
-use crate::user_accounts::{READ_PRIVILEGES, WRITE_PRIVILEGES, native_hash};
+use crate::user_accounts::{READ_PRIVILEGES, WRITE_PRIVILEGES};
 
 const TABLE: &str = "regent.declared_objects";
 const FIND_TABLE_SQL: &str = "SHOW TABLES FROM regent LIKE 'declared_objects'";
@@ -63,11 +63,11 @@ impl FamilyCatalog<'_> {
         self.writer.write(&mut *self.connection.lock(&call).await?, &call, sql).await
     }
 
-    /// MariaDB gets a hash, because it would write the password itself to the binlog.
     fn authentication(&self, user: &User) -> String {
+        let password = crate::Secret::new(user.password.as_str());
         match self.kind {
-            EngineKind::Mariadb => format!("IDENTIFIED VIA mysql_native_password USING '{}'", native_hash(&user.password)),
-            _ => format!("IDENTIFIED WITH caching_sha2_password BY {}", literal(&user.password)),
+            EngineKind::Mariadb => crate::mariadb::accounts::auth_clause(&password),
+            _ => crate::mysql::accounts::auth_clause(&password),
         }
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_core::EngineKind;
+use regent_core::configuration::is_secret_parameter;
 use regent_core::server_settings::{self, variable_name};
 
 use super::clients;
@@ -83,6 +84,9 @@ async fn set_global(
 ) -> Result<(), SqlError> {
     let statement = |value: String| format!("SET GLOBAL {name} = {value}{suffix}");
     let Some(value) = value else { return session.run(call, &statement("DEFAULT".to_owned())).await };
+    if is_secret_parameter(name, value) {
+        return session.run_with_secret(call, &statement(literal(value))).await;
+    }
     match session.run(call, &statement(expression(name, value))).await {
         // The value of a text variable may look like a number.
         Err(failed) if failed.number == WRONG_TYPE && failed.error.detail.contains(name) => {

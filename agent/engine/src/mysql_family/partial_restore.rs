@@ -139,8 +139,10 @@ impl Restorer {
 
     async fn connect_source(&self) -> Result<Source, EngineError> {
         // The reader needs `CONNECTION_ADMIN`, because the temporary server is closed to ordinary clients.
-        Source::connect(&READER_ACCOUNT.create(&self.local, &[READ_GRANTS, "USAGE /*!80000 , CONNECTION_ADMIN */ ON *.*"]).await?)
-            .await
+        Source::connect(
+            &READER_ACCOUNT.create(self.kind, &self.local, &[READ_GRANTS, "USAGE /*!80000 , CONNECTION_ADMIN */ ON *.*"]).await?,
+        )
+        .await
     }
 
     /// Loads the tables into a staging database on the temporary server, to verify that the generated SQL reproduces the rows.
@@ -181,7 +183,7 @@ impl Restorer {
         let mut sink = Sink::connect(&login, None).await?;
         self.created.run_ddl(&login, plan.create_staging_sql(), |_| ()).await?;
         let mut rows = match self.kind {
-            EngineKind::Mysql => Sink::connect(&MYSQL_LOADER.create(&login, &LOADER_GRANTS).await?, None).await?,
+            EngineKind::Mysql => Sink::connect(&MYSQL_LOADER.create(self.kind, &login, &LOADER_GRANTS).await?, None).await?,
             _ => Sink::connect(&login, None).await?,
         };
         rows.use_database(STAGING).await?;
@@ -250,7 +252,7 @@ async fn finish_restore(
     primary: &mut Primary,
     is_new_database: bool,
 ) -> Result<(), EngineError> {
-    create_programs(plan, sink).await?;
+    create_programs(plan, sink, primary).await?;
     if !plan.is_renamed() {
         return Ok(());
     }
@@ -263,9 +265,10 @@ async fn finish_restore(
     Ok(())
 }
 
-async fn create_programs(plan: &mut Plan, sink: &mut Sink<'_>) -> Result<(), EngineError> {
-    let mut failed = Vec::new();
-    for (program, reason) in Program::create_all(std::mem::take(&mut plan.programs), sink).await? {
+async fn create_programs(plan: &mut Plan, sink: &mut Sink<'_>, primary: &mut Primary) -> Result<(), EngineError> {
+    let (mut failed, mut refused) = (Vec::new(), primary.create_privileged(&mut plan.programs).await?);
+    refused.extend(Program::create_all(std::mem::take(&mut plan.programs), sink).await?);
+    for (program, reason) in refused {
         // In a whole-database restore, report a view that the server refuses as left out instead of failing, because its base
         // tables may no longer exist.
         let is_optional = program.kind == ProgramKind::View && plan.part.table.is_none() && reason.fault != Fault::ReadOnly;

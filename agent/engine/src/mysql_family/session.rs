@@ -88,6 +88,13 @@ impl Session {
         self.rows(call, sql).await.map(|_| ())
     }
 
+    /// Runs SQL that has no form without a secret, such as `CHANGE MASTER`. The session stays out of the query logs afterwards.
+    pub(crate) async fn run_with_secret(&mut self, call: &Call, sql: &str) -> Result<(), SqlError> {
+        self.run(call, "SET SESSION sql_log_off = ON /*M! , slow_query_log = OFF */ /*!80000 , long_query_time = 31536000 */")
+            .await?;
+        self.run(call, sql).await
+    }
+
     /// Runs one statement or a batch and returns all rows of all results, in order.
     pub(crate) async fn rows(&mut self, call: &Call, sql: &str) -> Result<Vec<Row>, SqlError> {
         let (rows, outcome) = self.partial_rows(call, sql).await;

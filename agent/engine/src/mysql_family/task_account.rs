@@ -4,10 +4,13 @@
 //! VIEW` and `information_schema.COLUMNS`. The agent's account must not run these statements or read that table, or users' code
 //! would get its privileges.
 
+use regent_core::EngineKind;
+
 use super::copy::statement_call;
 use super::session::{Target, literal};
 use crate::error::EngineError;
 use crate::user_accounts::random_password;
+use crate::{mariadb, mysql};
 
 /// Privileges to read rows and definitions, deliberately without `EXECUTE`. `TRIGGER` and `EVENT` are needed even to see those
 /// objects.
@@ -23,12 +26,18 @@ pub(crate) struct TaskAccount<'a>(pub(crate) &'a str, pub(crate) &'a str);
 
 impl TaskAccount<'_> {
     /// Creates the account on `admin`'s server, without binary logging, and returns its login.
-    pub(crate) async fn create(self, admin: &Target, grants: &[&str]) -> Result<Target, EngineError> {
+    pub(crate) async fn create(self, kind: EngineKind, admin: &Target, grants: &[&str]) -> Result<Target, EngineError> {
         let (name, password) = (self.name(), random_password());
         let grants: String = grants.iter().map(|grant| format!("; GRANT {grant} TO {name}")).collect();
-        let create =
-            format!("DROP USER IF EXISTS {name}; CREATE USER {name} IDENTIFIED BY {}{grants}", literal(password.reveal()));
-        run_unlogged(admin, &create).await?;
+        let login = if kind == EngineKind::Mariadb { mariadb::accounts::auth_clause } else { mysql::accounts::auth_clause };
+        let create = format!("DROP USER IF EXISTS {name}; CREATE USER {name} {}{grants}", login(&password));
+        match run_unlogged(admin, &create).await {
+            // The login of a migration may not write the grant table, so that is only the second choice.
+            Err(error) if kind == EngineKind::Mariadb && error.detail.contains("strict-password-validation") => {
+                run_unlogged(admin, &(mariadb::accounts::replace_account_sql(self.0, self.1, &password) + &grants)).await?;
+            }
+            result => result?,
+        }
         Ok(admin.for_user(self.0, &password))
     }
 

@@ -9,7 +9,8 @@ use regent_core::MemberId;
 use regent_supervisor::protocol::{Rpc, Start, StartRepair};
 
 use super::directory::{call_supervisor, connect_when_up, stop_cleanly};
-use super::session::{Target, identifier, literal};
+use super::passwords::verifier;
+use super::session::{Target, identifier};
 use super::{Postgres, hba, settings, sync_rule};
 use crate::adoption::SQL_TIMEOUT;
 use crate::config::Secret;
@@ -42,7 +43,7 @@ impl Postgres {
         if !session.rows("SELECT 1 FROM pg_roles WHERE rolname = 'regent'").await?.is_empty() {
             return Ok(());
         }
-        let password = literal(self.config.admin_password.reveal());
+        let password = verifier(self.config.admin_password.reveal());
         let agent = format!("CREATE ROLE regent SUPERUSER LOGIN REPLICATION PASSWORD {password};");
         session.run(&format!("BEGIN; {agent} {}COMMIT", self.member_roles_sql(members))).await
     }
@@ -121,12 +122,12 @@ impl Postgres {
     pub(super) fn member_roles_sql(&self, members: &[MemberId]) -> String {
         let role = settings::REPLICAS_ROLE;
         let mut sql = format!(
-            "{SCRAM_ITERATIONS}; CREATE ROLE {role}; GRANT pg_monitor TO {role}; GRANT EXECUTE ON FUNCTION pg_read_file(text), \
+            "CREATE ROLE {role}; GRANT pg_monitor TO {role}; GRANT EXECUTE ON FUNCTION pg_read_file(text), \
              pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), pg_read_binary_file(text), \
              pg_read_binary_file(text, bigint, bigint, boolean) TO {role}; GRANT CONNECT ON DATABASE postgres TO {role};",
         );
         for member in members.iter().chain([&self.config.member]).collect::<std::collections::BTreeSet<_>>() {
-            let password = literal(self.config.replication_password.reveal());
+            let password = verifier(self.config.replication_password.reveal());
             let account = crate::config::replication_account(*member);
             sql += &format!("CREATE ROLE {account} LOGIN REPLICATION IN ROLE {role} PASSWORD {password};");
             sql += &sync_rule::skip_login_triggers_sql(&account);
@@ -134,8 +135,3 @@ impl Postgres {
         sql + &sync_rule::skip_login_triggers_sql("regent")
     }
 }
-
-/// Overrides the user's `scram_iterations` for the passwords of Regent's roles. A high value would slow down each of Regent's
-/// logins, and therefore each failover.
-const SCRAM_ITERATIONS: &str = "\
-    SELECT set_config('scram_iterations', '4096', true) WHERE current_setting('server_version_num')::int >= 160000";

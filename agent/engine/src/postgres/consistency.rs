@@ -10,11 +10,11 @@ use async_trait::async_trait;
 use regent_core::verify::{ChunkDigest, ChunkEnd, ChunkRead, Key, Table, TableChunk, Tables};
 use tokio::sync::Mutex;
 
-use super::check_account;
+use super::check_account::Login;
 use super::session::{Call, PersistentConnection, Row, Target, identifier, literal};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
-use crate::verify::{ACCOUNT, Contents, POLL_INTERVAL, STATEMENT_TIMEOUT, micros};
+use crate::verify::{Contents, POLL_INTERVAL, STATEMENT_TIMEOUT, micros};
 
 /// The relations that are compared: ordinary tables, materialized views and large objects. Unlogged data differs by design, and
 /// so do sequences, whose values are logged in advance.
@@ -54,8 +54,9 @@ enum Access<'a> {
     Any,
     /// The agent's account in this database, for system catalogs only.
     Catalog(&'a str),
-    /// The read-only account in this database.
-    Rows(&'a str),
+    /// Any login of the checks in this database.
+    Layout(&'a str),
+    Rows(&'a str, &'a Login),
 }
 
 pub(super) struct Reader {
@@ -68,7 +69,8 @@ pub(super) struct Reader {
 
 struct Connection {
     database: String,
-    is_admin: bool,
+    /// `None` is the agent's account.
+    login: Option<Login>,
     session: PersistentConnection,
     opened_at: Instant,
     used_at: Instant,
@@ -76,9 +78,23 @@ struct Connection {
 
 /// A table's current size, and the SQL to scan it.
 struct Layout {
-    from_clause: String,
+    name: String,
     row_hash_sql: String,
     blocks: u64,
+    login: Login,
+}
+
+impl Layout {
+    /// Opens the cursor `chunk`. `PREPARE` takes the table's lock without planning a scan, so that the guard's answer stays true.
+    fn planning_sql(&self, condition: &str) -> String {
+        let Self { name, row_hash_sql, login, .. } = self;
+        format!(
+            "{BEGIN_SCAN_SQL}; PREPARE locked AS SELECT FROM ONLY {name}; DEALLOCATE locked; {}; \
+             DECLARE chunk CURSOR FOR SELECT count(*)::text AS found, bit_xor(h)::text AS digest, max(at)::text AS last \
+             FROM (SELECT t.ctid AS at, {row_hash_sql} AS h FROM ONLY {name} AS t WHERE {condition}) p",
+            login.guard_sql(name)
+        )
+    }
 }
 
 impl Reader {
@@ -89,21 +105,26 @@ impl Reader {
 
     async fn connect(&self, call: Call, access: Access<'_>) -> Result<Connection, EngineError> {
         let admin = |database| PersistentConnection::new(self.target.clone().in_database(database));
-        let (database, is_admin, session) = match access {
-            Access::Any => ("postgres", true, admin("postgres")),
-            Access::Catalog(database) => (database, true, admin(database)),
-            Access::Rows(database) => (database, false, self.connect_read_only(call, database).await?),
+        let (database, login) = match access {
+            Access::Any => ("postgres", None),
+            Access::Catalog(database) => (database, None),
+            Access::Layout(database) => (database, Some(Login::default())),
+            Access::Rows(database, login) => (database, Some(login.clone())),
+        };
+        let session = match &login {
+            Some(login) => self.connect_read_only(call, database, login).await?,
+            None => admin(database),
         };
         self.server_time_us.fetch_add(micros(SESSION_COST), Ordering::Relaxed);
-        Ok(Connection { database: database.to_owned(), is_admin, session, opened_at: Instant::now(), used_at: Instant::now() })
+        Ok(Connection { database: database.to_owned(), login, session, opened_at: Instant::now(), used_at: Instant::now() })
     }
 
-    async fn connect_read_only(&self, call: Call, database: &str) -> Result<PersistentConnection, EngineError> {
+    async fn connect_read_only(&self, call: Call, database: &str, login: &Login) -> Result<PersistentConnection, EngineError> {
         // Allow two repairs: one to create the role, and one to grant it `CONNECT`.
         let mut repairs = 0..2;
         loop {
-            let login = self.target.unprivileged(ACCOUNT, &Secret::new(self.target.password().reveal()));
-            let session = PersistentConnection::new(with_scan_settings(login.in_database(database)));
+            let target = self.target.unprivileged(&login.name(), &Secret::new(self.target.password().reveal()));
+            let session = PersistentConnection::new(with_scan_settings(target.in_database(database)));
             let Err(refused) = session.lock(call).await.map(drop) else { return Ok(session) };
             // Report one database's connection limit as an ordinary error, so that the checks of the other databases continue.
             if refused.fault == Fault::TooManyConnections && refused.detail.contains(&format!("for database \"{database}\"")) {
@@ -111,7 +132,7 @@ impl Reader {
             } else if repairs.next().is_none() {
                 return Err(refused);
             }
-            check_account::repair(&self.target, database, refused, call).await?;
+            login.repair(&self.target, database, refused, call).await?;
         }
     }
 
@@ -132,8 +153,9 @@ impl Reader {
         let mut cached = self.cached.lock().await;
         let is_usable = |open: &Connection| match access {
             Access::Any => true,
-            Access::Catalog(database) => open.is_admin && open.database == database,
-            Access::Rows(database) => !open.is_admin && open.database == database,
+            Access::Catalog(database) => open.login.is_none() && open.database == database,
+            Access::Layout(database) => open.login.is_some() && open.database == database,
+            Access::Rows(database, login) => open.login.as_ref() == Some(login) && open.database == database,
         };
         let mut connection = match cached.take().filter(is_usable) {
             Some(connection) => connection,
@@ -183,21 +205,24 @@ impl Reader {
 
     async fn layout(&self, call: Call, table: &Table) -> Result<Option<Layout>, EngineError> {
         let sql = format!(
-            "SELECT (pg_relation_size(c.oid) / current_setting('block_size')::int)::text AS blocks FROM {COMPARED_RELATIONS} \
+            "SELECT (pg_relation_size(c.oid) / current_setting('block_size')::int)::text AS blocks, {} FROM {COMPARED_RELATIONS} \
              AND n.nspname = {schema} AND c.relname = {name}; \
              SELECT f.attname, f.attnum::text, f.attlen::text FROM pg_attribute f JOIN pg_class c ON c.oid = f.attrelid \
              JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = {schema} AND c.relname = {name} \
              AND f.attnum > 0 AND NOT f.attisdropped AND f.attgenerated <> 'v' ORDER BY f.attnum",
+            Login::columns(),
             schema = literal(&table.schema),
             name = literal(&table.name)
         );
-        let rows = self.rows(call, Access::Rows(&table.database), &sql).await?;
-        let Some(blocks) = rows.iter().find_map(|row| row.parse("blocks")) else { return Ok(None) };
+        let rows = self.rows(call, Access::Layout(&table.database), &sql).await?;
+        let Some((blocks, login)) = rows.iter().find_map(|row| Some((row.parse("blocks")?, Login::of_table(row)))) else {
+            return Ok(None);
+        };
         let values: Vec<String> = rows.iter().filter(|row| row.optional("attname").is_some()).map(column_hash).collect();
         // An array, because a function takes at most 100 arguments.
         let hash = format!("hashtextextended(concat(t.ctid, t.xmin, ARRAY[{}]::int8[]) COLLATE \"C\", 0)", values.join(", "));
-        let from = format!("ONLY {}.{} AS t", identifier(&table.schema), identifier(&table.name));
-        Ok(Some(Layout { from_clause: from, row_hash_sql: hash, blocks }))
+        let name = format!("{}.{}", identifier(&table.schema), identifier(&table.name));
+        Ok(Some(Layout { name, row_hash_sql: hash, blocks, login }))
     }
 
     async fn read_chunk(&self, call: Call, chunk: &TableChunk) -> Result<ChunkRead, EngineError> {
@@ -220,21 +245,16 @@ impl Reader {
         };
         let upper_bound = bound.map(|bound| format!(" AND t.ctid <= {}", tid_literal(bound))).unwrap_or_default();
         let limit = max_rows.map(|max_rows| format!(" LIMIT {max_rows}")).unwrap_or_default();
-        let planning = format!(
-            "{BEGIN_SCAN_SQL}; DECLARE chunk CURSOR FOR SELECT count(*)::text AS found, bit_xor(h)::text AS digest, \
-             max(at)::text AS last FROM (SELECT t.ctid AS at, {} AS h FROM {} WHERE t.ctid > {}{upper_bound}{limit}) p",
-            layout.row_hash_sql,
-            layout.from_clause,
-            tid_literal(after)
-        );
+        let planning = layout.planning_sql(&format!("t.ctid > {}{upper_bound}{limit}", tid_literal(after)));
         let started = Instant::now();
-        let rows = match self.rows_after(call, Access::Rows(&chunk.table.database), Some(&planning), FETCH_SQL).await {
-            // The table or a column may have been dropped since the layout was read.
-            Err(_) if self.layout(call, &chunk.table).await?.is_none_or(|now| now.row_hash_sql != layout.row_hash_sql) => {
-                return Ok(ChunkRead::new(ChunkDigest::Gone));
-            }
-            rows => rows?,
-        };
+        let rows =
+            match self.rows_after(call, Access::Rows(&chunk.table.database, &layout.login), Some(&planning), FETCH_SQL).await {
+                // The table or a column may have been dropped since the layout was read.
+                Err(_) if self.layout(call, &chunk.table).await?.is_none_or(|now| now.row_hash_sql != layout.row_hash_sql) => {
+                    return Ok(ChunkRead::new(ChunkDigest::Gone));
+                }
+                rows => rows?,
+            };
         let read_us = micros(started.elapsed());
         let row = rows.last().ok_or_else(|| call.error(Fault::Server, "the server returned no row"))?;
         let count: u64 = row.parse("found").unwrap_or_default();
@@ -328,6 +348,8 @@ fn with_scan_settings(target: Target) -> Target {
     // Suppress warnings: the server gives one at each login if the database sets a role that the account cannot assume.
     target
         .with_setting("client_min_messages", "error")
+        // Fail, instead of comparing only the rows that a policy shows.
+        .with_setting("row_security", "off")
         .with_setting("statement_timeout", &STATEMENT_TIMEOUT.as_millis().to_string())
 }
 

@@ -5,6 +5,7 @@ use regent_core::declared::{Access, Declaration, Outcomes, Privilege, User};
 use tokio::time::Instant;
 
 use super::Postgres;
+use super::passwords::verifier;
 use super::session::{Call, PersistentConnection, Row, SessionGuard, identifier, literal};
 use crate::EngineError;
 use crate::declared::{ACTION, AccountList, Catalog, DeclaredObjects, Grants, Reconciler, STATEMENT_TIMEOUT};
@@ -150,7 +151,7 @@ impl Catalog for PostgresCatalog {
     }
 
     async fn set_password(&self, user: &User) -> Result<(), EngineError> {
-        self.run(&format!("ALTER ROLE {} PASSWORD {} VALID UNTIL 'infinity'", identifier(&user.name), literal(&user.password)))
+        self.run(&format!("ALTER ROLE {} PASSWORD {} VALID UNTIL 'infinity'", identifier(&user.name), verifier(&user.password)))
             .await
     }
 

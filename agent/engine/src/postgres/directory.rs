@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::copy_slot::{CLONE_SLOT_SUFFIX, drop_slots, explain_abort};
 use super::copy_watch::{CopyTool, run_monitored};
+use super::passwords::verifier;
 use super::session::{Call, SessionGuard, Target, identifier, literal};
 use super::{Postgres, settings, tablespaces, tls};
 use crate::bootstrap;
@@ -175,14 +176,14 @@ impl Postgres {
         if let Some(application) = &self.config.application {
             for role in [&application.owner, &application.reader].into_iter().flatten() {
                 // A role without a configured password is still created, but cannot log in.
-                let password = role.password.iter().map(|password| format!(" PASSWORD {}", literal(password.reveal())));
+                let password = role.password.iter().map(|password| format!(" PASSWORD {}", verifier(password.reveal())));
                 session.run(&format!("CREATE ROLE {} LOGIN{}", identifier(&role.user), password.collect::<String>())).await?;
             }
             let (user, database) = (identifier(&application.user), identifier(&application.database));
             let owner = identifier(owner_of(application));
             let exists = format!("SELECT 1 FROM pg_roles WHERE rolname = {}", literal(&application.user));
             let verb = if session.rows(&exists).await?.is_empty() { "CREATE" } else { "ALTER" };
-            session.run(&format!("{verb} ROLE {user} LOGIN PASSWORD {}", literal(application.password.reveal()))).await?;
+            session.run(&format!("{verb} ROLE {user} LOGIN PASSWORD {}", verifier(application.password.reveal()))).await?;
             let exists = format!("SELECT 1 FROM pg_database WHERE datname = {}", literal(&application.database));
             if session.rows(&exists).await?.is_empty() {
                 session.run(&format!("CREATE DATABASE {database} OWNER {owner}")).await?;
@@ -197,7 +198,7 @@ impl Postgres {
         }
         let mut sql = format!("BEGIN; {}", self.member_roles_sql(members));
         if let Some(password) = &self.config.root_password {
-            sql += &format!("CREATE ROLE postgres SUPERUSER LOGIN PASSWORD {};", literal(password.reveal()));
+            sql += &format!("CREATE ROLE postgres SUPERUSER LOGIN PASSWORD {};", verifier(password.reveal()));
         }
         session.run(&(sql + "COMMIT")).await?;
         let Some(database) = self.config.database.as_deref().filter(|_| self.config.application.is_none()) else { return Ok(()) };

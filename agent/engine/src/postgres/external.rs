@@ -20,6 +20,7 @@ use regent_core::position::Lsn;
 use regent_core::{MemberId, Position};
 use tokio::time::Instant;
 
+use super::passwords::verifier;
 use super::session::{Call, PersistentConnection, SessionGuard, Target, literal};
 use super::settings::RESERVED_ROLES;
 use super::{Postgres, examine, sync_rule, wal};
@@ -268,7 +269,7 @@ impl ExternalServer for Server {
         let roles = session.rows(RESERVED_ROLES).await?;
         let exists = |name: &str| roles.iter().any(|row| row.text("name") == name);
         if !exists("regent") {
-            let password = literal(self.config.admin_password.reveal());
+            let password = verifier(self.config.admin_password.reveal());
             let agent = format!("CREATE ROLE regent SUPERUSER LOGIN REPLICATION PASSWORD {password};");
             let member_roles = Postgres::new(self.config.clone())?.member_roles_sql(members);
             let comment = literal(&examine::source::role_comment(&self.config.cluster));

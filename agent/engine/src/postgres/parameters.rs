@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use async_trait::async_trait;
-pub(super) use files::{AUTO_FILE, PARAMETERS_FILE, make_reloadable};
+pub(super) use files::{AUTO_FILE, PARAMETERS_FILE, make_reloadable, secret_parameters};
 use regent_core::{EngineKind, server_settings};
 
 use super::session::{Call, Row};

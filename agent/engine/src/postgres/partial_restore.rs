@@ -70,7 +70,7 @@ impl PartialRestore for Postgres {
         }
         // Drop the roles that Regent creates for consistency checks and for loading dumps. The primary may lack these roles, and
         // the restored objects must not carry grants to them.
-        self.drop_temporary_roles(&format!("^(regent_check|{LOADER_PREFIX}[0-9a-f]{{8}})$")).await;
+        self.drop_temporary_roles(&format!("{}|^{LOADER_PREFIX}[0-9a-f]{{8}}$", super::check_account::NAMES)).await;
         let size = match &part.table {
             None => "SELECT pg_database_size(current_database()) AS name".to_owned(),
             Some(table) => {

@@ -2,6 +2,7 @@
 
 use regent_supervisor::protocol::Start;
 
+use super::passwords::verifier;
 use super::session::{SessionGuard, identifier, literal};
 use super::{Postgres, check_account, hba};
 use crate::config::Secret;
@@ -68,7 +69,7 @@ impl Postgres {
         let is_reset = |second: &&str| accounts.iter().any(|(role, _)| second.strip_suffix("_2") == Some(role.as_str()));
         let expired = expired.filter(is_reset).map(|second| format!("ALTER ROLE {} PASSWORD NULL;", identifier(second)));
         let alter = |(role, password): &(String, &Secret)| {
-            format!("ALTER ROLE {} LOGIN PASSWORD {} VALID UNTIL 'infinity';", identifier(role), literal(password.reveal()))
+            format!("ALTER ROLE {} LOGIN PASSWORD {} VALID UNTIL 'infinity';", identifier(role), verifier(password.reveal()))
         };
         let check = check_account::set_password_sql(config.admin_password.reveal());
         session.run(&expired.chain(accounts.iter().map(alter)).chain([check]).collect::<String>()).await

@@ -11,6 +11,12 @@ use super::{Postgres, check_account, settings};
 use crate::config::{Secret, replication_account};
 use crate::error::{EngineError, Fault};
 use crate::passwords::{self, Passwords};
+use crate::{Host, replication_tls};
+
+/// The literal for `PASSWORD`: a SCRAM verifier, because the server may log any statement. It has the default of 4096 iterations.
+pub(super) fn verifier(password: &str) -> String {
+    literal(&postgres_protocol::password::scram_sha_256(password.as_bytes()))
+}
 
 #[async_trait]
 impl Passwords for Postgres {
@@ -21,7 +27,7 @@ impl Passwords for Postgres {
     async fn change_passwords(&self, to: [&str; 2], deadline: Duration) -> Result<(), EngineError> {
         let mut session = self.control.lock(Call::new("change the passwords", deadline)).await?;
         let members = session.rows(MEMBER_ROLES).await?;
-        let alter = |role: &str, password: &str| format!("ALTER ROLE {} PASSWORD {};", identifier(role), literal(password));
+        let alter = |role: &str, password: &str| format!("ALTER ROLE {} PASSWORD {};", identifier(role), verifier(password));
         // Send one batch, so that all passwords change in one transaction.
         let sql: String = members.iter().map(|row| alter(row.text("name"), to[1])).collect();
         session.run(&(sql + &alter("regent", to[0]) + &check_account::set_password_sql(to[0]))).await
@@ -39,6 +45,16 @@ impl Passwords for Postgres {
 
 impl Postgres {
     /// Updates the replication password file, which the WAL receiver reads whenever it connects.
+    pub(super) async fn store_pass_file(&self, host: &dyn Host) -> Result<(), EngineError> {
+        let password = &self.config.replication_password;
+        if !password.is_on_receiver() {
+            replication_tls::write(host, vec![settings::pass_file_content(&self.config)]).await?;
+            password.mark_on_receiver();
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::store_pass_file`], for a caller of the library that has not called that. The agent always has.
     pub(super) async fn write_pass_file(&self, session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
         let password = &self.config.replication_password;
         if password.is_on_receiver() {

@@ -24,12 +24,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use regent_core::EngineKind;
+use regent_core::configuration::is_secret_parameter;
 use regent_core::server_settings::canonical_name;
 use regent_supervisor::protocol::{FileContent, Start, StartRepair};
 
 use super::hba::{self, Clients};
 use super::managed;
-use super::parameters::{AUTO_FILE, PARAMETERS_FILE};
+use super::parameters::{AUTO_FILE, PARAMETERS_FILE, secret_parameters};
 use crate::config::{Config, Secret, other_engine_files, replication_account};
 
 /// The WAL segment size in MiB. Small, because at a promotion the new primary, and then each replica, writes and flushes a whole
@@ -165,6 +166,10 @@ pub(super) fn pass_file(config: &Config) -> std::path::PathBuf {
     config.data_dir.join(PASS_FILE)
 }
 
+pub(super) fn pass_file_content(config: &Config) -> FileContent {
+    file(PASS_FILE, pgpass_line(&replication_account(config.member), &config.replication_password))
+}
+
 /// A configuration file line. Backslashes are not yet escaped.
 pub(super) fn config_line(name: &str, value: &str) -> String {
     format!("{name} = '{}'", value.replace('\'', "''"))
@@ -206,9 +211,9 @@ fn common_start(config: &Config, listen: &str, major: u32) -> Start {
         hba::blocked_clients_file(),
         main_config(),
         file(RECEIVER_FILE, String::new()),
-        file(PARAMETERS_FILE, String::new()),
+        secret_parameters(&config.server_settings),
         file(AUTO_FILE, String::new()),
-        file(PASS_FILE, pgpass_line(&replication_account(config.member), &config.replication_password)),
+        pass_file_content(config),
     ];
     if config.wire.certificate().is_none() {
         // Empty the TLS file, because a clone's would still refer to its donor's certificate.
@@ -258,7 +263,8 @@ fn arguments(config: &Config, listen: &str, major: u32) -> Vec<String> {
         // Never expire idle slots, because a clone needs its slot throughout a long replay.
         set("idle_replication_slot_timeout", "0");
     }
-    settings.extend(config.server_settings.iter().map(|(name, value)| (name.as_str(), clamp_log_level(name, value))));
+    let public = config.server_settings.iter().filter(|(name, value)| !is_secret_parameter(name, value));
+    settings.extend(public.map(|(name, value)| (name.as_str(), clamp_log_level(name, value))));
     settings.extend(managed::settings(config, listen, major));
     let mut args = vec!["-D".to_owned(), config.data_dir.display().to_string()];
     args.extend(settings.into_iter().flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={value}")]));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ring::{digest, hmac, pbkdf2};
 
+use super::passwords::verifier;
 use super::session::{Call, Row, SessionGuard, identifier, literal};
 use super::{Postgres, declared};
 use crate::Secret;
@@ -22,6 +23,9 @@ use crate::user_accounts::{
 const SECOND_ROLE_SUFFIX: &str = "_2";
 /// For each major version, the first release in which a role's `role` setting lasts for the whole session.
 const MIN_VERSIONS: [u32; 5] = [130_018, 140_015, 150_010, 160_006, 170_002];
+/// The predefined roles that neither read a stored password nor reach the host.
+const ORDINARY_ROLES: &str = "pg_checkpoint,pg_database_owner,pg_monitor,pg_read_all_settings,pg_read_all_stats,pg_signal_backend,\
+    pg_stat_scan_tables,pg_use_reserved_connections";
 /// The maximum length of a role name, in bytes.
 const NAME_MAX: usize = 63;
 
@@ -49,6 +53,15 @@ enum PasswordChange {
 #[async_trait]
 impl UserAccounts for Postgres {
     async fn renew_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {
+        let mut session = self.marker.target().connect(Call::new(ACTION, deadline)).await?;
+        let first = base_role(&mut session, &request.account).await?;
+        let unusual = session.rows(&unusual_privileges_sql(&first)).await?.first().map(|row| row.text("privilege").to_owned());
+        drop(session);
+        user_accounts::require_ordinary(&request.account, unusual)?;
+        self.renew_any_password(request, deadline).await
+    }
+
+    async fn renew_any_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {
         // The change must survive a failover, so use the settings of the `marker` connection, whose commits wait for replicas.
         let target = self.marker.target().clone();
         let mut session = target.connect(Call::new(ACTION, deadline)).await?;
@@ -62,13 +75,10 @@ impl UserAccounts for Postgres {
         if rows.iter().any(|row| row.text("name") == second && !row.flag("acts")) {
             return Err(refused(format!("a role {second} already exists, and the second login of {first} needs that name")));
         }
-        if rows.iter().any(|row| row.flag("super")) {
-            return Err(user_accounts::admin_refused(&first));
-        }
         let password = request.password.reveal();
         let roles: Vec<Role> = rows.iter().map(|row| parse_role(row, password)).collect();
         let change = plan_password_change(&roles, (&first, &second), request)?;
-        let options = format!("LOGIN PASSWORD {} VALID UNTIL 'infinity'", literal(password));
+        let options = format!("LOGIN PASSWORD {} VALID UNTIL 'infinity'", verifier(password));
         let (login, sql) = match change {
             PasswordChange::Nothing { user, old_until } => return Ok(Login { user, old_until, is_new: false }),
             PasswordChange::Replace(user) => {
@@ -95,7 +105,7 @@ impl UserAccounts for Postgres {
                 (Login { user, old_until: request.keep_until, is_new: true }, sql)
             }
         };
-        // Turn off `pg_stat_statements` tracking, which would expose the password to anyone who can read that view.
+        // Turn off `pg_stat_statements` tracking, which would show the verifier to anyone who can read that view.
         session.run(&format!("BEGIN; SET LOCAL pg_stat_statements.track = 'none'; {sql} COMMIT")).await?;
         Ok(login)
     }
@@ -196,6 +206,23 @@ async fn check_version(session: &mut SessionGuard<'_>) -> Result<(), EngineError
     }
 }
 
+/// Lists what a role and its second login can do beyond users' data and monitoring, through any depth of roles. `pg_shdepend` has
+/// the grants of all databases, and the objects with an OID below 16384 are the server's own.
+fn unusual_privileges_sql(first: &str) -> String {
+    format!(
+        "WITH held AS (SELECT DISTINCT p.* FROM pg_roles r JOIN pg_roles p ON pg_has_role(r.oid, p.oid, 'MEMBER') \
+             WHERE r.rolname IN ({}, {})) \
+         SELECT 'role ' || rolname AS privilege FROM held WHERE rolsuper OR rolcreaterole OR rolreplication \
+             OR rolname ~ '^(pg_|regent)' AND rolname <> ALL ('{{{ORDINARY_ROLES}}}') \
+         UNION ALL SELECT 'a grant on an entry of ' || classid::regclass FROM pg_shdepend JOIN held ON refobjid = held.oid \
+             WHERE classid::regclass::text IN ('pg_parameter_acl', 'pg_foreign_data_wrapper') \
+             OR objid < 16384 AND classid::regclass::text IN ('pg_proc', 'pg_class', 'pg_language') AND rolname !~ '^pg_' \
+             OR classid = 'pg_namespace'::regclass AND objid = 'pg_catalog'::regnamespace LIMIT 1",
+        literal(first),
+        literal(&format!("{first}{SECOND_ROLE_SUFFIX}"))
+    )
+}
+
 fn roles_sql(first: &str, second: &str, keep_until: u64) -> String {
     let (first, second, role_setting) = (literal(first), literal(second), literal(&format!("role={first}")));
     // SCRAM-SHA-256$ITERATIONS:SALT$STORED_KEY:SERVER_KEY
@@ -206,8 +233,6 @@ fn roles_sql(first: &str, second: &str, keep_until: u64) -> String {
         "SELECT rolname::text AS name, (rolcanlogin AND rolpassword IS NOT NULL)::text AS usable, \
          CASE WHEN isfinite(rolvaliduntil) THEN ceil(extract(epoch FROM rolvaliduntil))::bigint END::text AS until, \
          {} AS iterations, {} AS salt, {} AS stored, rolconnlimit::text AS connections, rolreplication::text AS replicates, \
-         (rolsuper OR rolcreaterole OR EXISTS (SELECT FROM pg_roles p WHERE (p.rolsuper OR p.rolcreaterole OR p.rolname IN \
-         ('pg_execute_server_program', 'pg_write_server_files', 'pg_read_server_files')) AND pg_has_role(r.oid, p.oid, 'MEMBER')))::text AS super, \
          to_timestamp({keep_until})::text AS keep, \
          EXISTS (SELECT FROM pg_db_role_setting WHERE setrole = r.oid AND setdatabase = 0 AND {role_setting} = ANY(setconfig))::text AS acts \
          FROM pg_authid r WHERE rolname IN ({first}, {second}) ORDER BY rolname = {second}",

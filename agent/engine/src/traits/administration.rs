@@ -92,7 +92,7 @@ pub struct ParameterCheck {
     pub warnings: Vec<String>,
     /// The changed parameters that the running server can apply without a restart.
     pub reloadable: BTreeSet<String>,
-    /// MySQL and MariaDB: the changed options that the running server does not list as variables.
+    /// PostgreSQL: the changed parameters that belong to one of the server's extensions, and not to an application.
     pub unlisted: BTreeSet<String>,
 }
 

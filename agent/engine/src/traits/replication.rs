@@ -28,6 +28,11 @@ pub trait Replication: Send + Sync {
         deadline: Duration,
     ) -> Result<FrozenState, EngineError>;
 
+    /// Gives the server a changed replication password without SQL, where that is possible. Call it before [`Self::follow`].
+    async fn prepare_follow(&self, _host: &dyn crate::Host) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Replicates from `upstream`, whose history must contain the local one, and prepares for a later promotion. A repeated call
     /// applies changes in `upstream`, such as [`Upstream::acknowledges`], restarting the receiver if necessary.
     ///

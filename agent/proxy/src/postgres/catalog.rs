@@ -16,9 +16,8 @@ const FUNCTIONS_SQL: &str = "SELECT convert_to(proname, 'UTF8'), convert_to(body
     FROM pg_proc p JOIN (SELECT oid, lanispl AND lanname <> 'plpgsql' AS is_foreign FROM pg_language) l ON l.oid = prolang, \
         concat(COALESCE(pg_get_function_sqlbody(p.oid), prosrc), ';', pg_get_expr(proargdefaults, 0)) body \
     WHERE p.oid >= 16384 AND (is_foreign OR body ~* $1)";
-/// A regex by which the server pre-filters function bodies. It covers the keywords that [`Findings::of`] looks for, except `DO`
-/// and `PREPARE`.
-const KEYWORDS: &[u8] = b"set|show|execute|lastval|currval|query_to_xml|ts_stat|ts_rewrite|u&";
+/// A regex by which the server pre-filters function bodies. It covers the keywords that [`Findings::of`] looks for.
+const KEYWORDS: &[u8] = br"set|show|execute|prepare|\mdo\M|lastval|currval|query_to_xml|ts_stat|ts_rewrite|u&";
 /// Selects everything besides function bodies that can name a setting, such as policies, defaults, triggers and rules.
 /// Deparsing locks the table, so an expression of a locked table comes as its parse tree.
 const EXPRESSIONS_SQL: &str = "SELECT convert_to(body, 'UTF8') FROM ( \

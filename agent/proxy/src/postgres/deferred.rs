@@ -20,6 +20,8 @@ use crate::error::Cause;
 pub(super) const PLACEHOLDER_SQL: &[u8] =
     b"SELECT pg_catalog.current_setting('regent proxy: prepare this statement again') AS regent_proxy";
 const DESCRIPTIONS_MAX: usize = 4096;
+/// The replies to this many requests overflow the server's output buffer, so some arrive even without a `Sync` or `Flush`.
+const PENDING_MAX: usize = 4096;
 
 type Name = Vec<u8>;
 
@@ -45,7 +47,6 @@ pub(super) struct Deferred {
     descriptions: BTreeMap<Name, u64>,
     /// The last portal that was bound to a named statement, and that statement.
     portal: Option<(Name, Name)>,
-    /// The server's socket buffers bound it.
     pending: VecDeque<Pending>,
     /// After an error, the server ignores all requests up to a `Sync`.
     is_skipping: bool,
@@ -61,6 +62,11 @@ impl Deferred {
         let replaces = |pending: &Pending| matches!(pending, Pending::Parse(other) | Pending::Close(other) if other == name);
         let is_replaced = || self.pending.iter().rev().take_while(|pending| **pending != Pending::Sync).any(replaces);
         self.statements.get(name).filter(|_| !self.is_skipping && !is_replaced())
+    }
+
+    /// Whether the client's next request has to wait for a reply.
+    pub(super) fn is_full(&self) -> bool {
+        self.pending.len() >= PENDING_MAX
     }
 
     pub(super) fn is_preparing(&self) -> bool {
@@ -122,6 +128,9 @@ impl Deferred {
                 let is_error = tag == reply::ERROR_RESPONSE_TAG;
                 self.pending.drain(..sync.map_or(self.pending.len(), |sync| sync + usize::from(!is_error)));
                 self.is_skipping = is_error && sync.is_none();
+                if self.pending.is_empty() {
+                    self.pending.shrink_to(16);
+                }
             }
             _ => {}
         }

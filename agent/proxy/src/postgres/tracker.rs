@@ -291,6 +291,10 @@ impl Tracker for PostgresTracker {
                     break;
                 };
                 let body = &head[HEADER_LEN..];
+                // In a copy, the server answers nothing until it has the client's data.
+                if self.deferred.is_full() && !self.copy.active {
+                    break;
+                }
                 if !self.admits(tag, body, gate) || self.prepare_deferred(tag, body, output).inspect_err(|_| self.on_refused())? {
                     break;
                 }

@@ -173,6 +173,7 @@ async fn run_agent(
         let proxies = Arc::new(AgentProxyBackend::new(Arc::clone(&shared), engine.clone()));
         backend::serve(&config, certificates, backend, api_metrics, Some(diagnostics), Some(proxies))?
     };
+    traffic.spawn(crate::frontend::exporter::serve(config.listen.host));
     certificate::watch(membership.tls.clone());
     crate::task::spawn(disk_reserve::maintain(config.directory.clone()));
     watch_signals(&shared, departure.as_ref(), engine.as_ref());

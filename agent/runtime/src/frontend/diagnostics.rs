@@ -93,7 +93,10 @@ impl Diagnostics for AgentDiagnostics {
                 None => Ok(json!({ "enabled": false })),
             },
             Topic::AgentLog => Ok(lines(regent_node::logs::recent())),
-            Topic::ServerLog => self.inspector.server_log().await.map(lines),
+            Topic::ServerLog => {
+                let log = self.inspector.server_log().await?;
+                Ok(lines(crate::operations::secrets::redact(&self.shared.operations.config(), &log)))
+            }
             Topic::Resources => self.inspector.resources().await,
             Topic::Endpoints => Ok(self.endpoints()),
             Topic::AddressRules => {

@@ -134,7 +134,11 @@ pub(super) async fn catch_up(shared: &Shared, presence: &Presence) -> Result<Con
 
 /// Gives a returning or new member a moment to get the configuration, so that its server needs no second start.
 pub(super) async fn await_newest(shared: &Shared) {
-    let (newest, mut progress) = (peer::presence(shared).await.newest_version, shared.operations.progress.subscribe());
+    await_version(shared, peer::presence(shared).await.newest_version).await;
+}
+
+pub(super) async fn await_version(shared: &Shared, newest: u64) {
+    let mut progress = shared.operations.progress.subscribe();
     let _starts_anyway = timeout(CATCH_UP_TIMEOUT, progress.wait_for(|(version, _)| *version >= newest)).await.is_ok();
 }
 

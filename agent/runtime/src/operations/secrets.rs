@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use regent_core::MemberId;
-use regent_core::configuration::{MASK, Values, is_secret, secret_id, secret_reference};
+use regent_core::configuration::{Values, is_secret_parameter, secret_id, secret_reference};
 use regent_node::config::Config;
 use regent_node::state::configuration::{reveal, secret_path, write};
+use serde::{Deserialize, Serialize};
 
 use super::blocking;
 use super::peer::{self, Request};
@@ -17,7 +18,24 @@ use crate::shared::Shared;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Secrets by their ID.
-pub(super) type Secrets = BTreeMap<String, String>;
+pub(super) type Secrets = BTreeMap<String, SecretValue>;
+
+/// Has no `Display`, and its `Debug` shows nothing. It is serialized only for other database members.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct SecretValue(String);
+
+impl SecretValue {
+    pub(super) fn new(text: &str) -> Self {
+        Self(text.to_owned())
+    }
+}
+
+impl std::fmt::Debug for SecretValue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(regent_core::configuration::MASK)
+    }
+}
 
 fn is_valid(id: &str) -> bool {
     secret_id(&secret_reference(id)).is_some()
@@ -30,7 +48,7 @@ pub(super) fn has_database(shared: &Shared, member: MemberId) -> bool {
 /// Those of `ids` that this member has.
 pub(super) async fn read(shared: &Shared, ids: BTreeSet<String>) -> anyhow::Result<Secrets> {
     let dir = shared.agent_dir.clone();
-    let read = move |id: String| reveal(&dir, &secret_reference(&id)).ok().map(|secret| (id, secret));
+    let read = move |id: String| reveal(&dir, &secret_reference(&id)).ok().map(|secret| (id, SecretValue(secret)));
     blocking(move || Ok(ids.into_iter().filter(|id| is_valid(id)).filter_map(read).collect())).await
 }
 
@@ -44,7 +62,7 @@ pub(super) async fn store(shared: &Shared, secrets: Secrets) -> anyhow::Result<(
     let dir = shared.agent_dir.clone();
     blocking(move || {
         let mut new = secrets.iter().filter(|(id, _)| is_valid(id) && !secret_path(&dir, id).exists());
-        Ok(new.try_for_each(|(id, secret)| write(&secret_path(&dir, id), secret.as_bytes()))?)
+        Ok(new.try_for_each(|(id, secret)| write(&secret_path(&dir, id), secret.0.as_bytes()))?)
     })
     .await
 }
@@ -73,7 +91,7 @@ pub(super) async fn fetch_missing(shared: &Arc<Shared>, values: &Values) -> anyh
 }
 
 /// Removes secret parameter values from a server's message.
-pub(super) fn redact(config: &Config, message: &str) -> String {
-    let secrets = config.parameters().into_iter().filter(|(name, value)| is_secret(&format!("parameters.{name}"), value));
-    secrets.fold(message.to_owned(), |message, (_, secret)| message.replace(&secret, MASK))
+pub(crate) fn redact(config: &Config, message: &str) -> String {
+    let secrets = config.parameters().into_iter().filter(|(name, value)| is_secret_parameter(name, value));
+    regent_core::server_log::redact(message, &secrets.map(|(_, secret)| secret).collect::<Vec<_>>())
 }

@@ -109,7 +109,7 @@ fn issue_proxy_certificate(ca: &DatabaseCa, hosts: &[String]) -> io::Result<Cert
 
 fn is_user_account(name: &str) -> bool {
     let is_member = name.strip_prefix("regent_m").is_some_and(|id| id.parse::<u64>().is_ok());
-    !is_member && !matches!(name, "regent" | "regent_check" | "regent_clone") && !name.contains('\0')
+    !is_member && !matches!(name, "regent" | "regent_clone") && !name.starts_with("regent_check") && !name.contains('\0')
 }
 
 fn check_hosts(hosts: &[String]) -> Result<(), String> {

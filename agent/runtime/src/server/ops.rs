@@ -182,6 +182,7 @@ impl Executor {
     }
 
     async fn initialise(&self) -> Result<OpOutcome, EngineError> {
+        crate::operations::defaults::record(&self.shared).await;
         let members = self.database_members();
         let mut crash = self.shared.crash_reason.subscribe();
         let host = self.shared.host();

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use regent_core::server_log;
 use rustix::process::{Pid, PidfdFlags, WaitStatus};
 
 use super::Daemon;
@@ -298,6 +299,7 @@ impl Daemon {
         if !is_open {
             server.output = None;
         }
+        let chunk = without_reloaded_secrets(chunk);
         server.output_tail.push(&chunk);
         let more = !chunk.is_empty() && is_open;
         if !chunk.is_empty() {
@@ -305,6 +307,12 @@ impl Daemon {
         }
         more
     }
+}
+
+/// PostgreSQL logs every value that a reload changes, and writes each line at once.
+fn without_reloaded_secrets(chunk: Vec<u8>) -> Vec<u8> {
+    let text = String::from_utf8_lossy(&chunk);
+    if text.contains(server_log::CHANGED_TO) { server_log::redact(&text, &[]).into_bytes() } else { chunk }
 }
 
 /// Returns the available bytes, and whether the pipe is still open.

@@ -1,5 +1,7 @@
 //! Checks for drift: differences between desired and running parameters, and between members.
 
+use regent_core::EngineKind;
+use regent_core::server_settings::TRUST_FUNCTION_CREATORS;
 use regent_core::view::ClusterView;
 
 use super::Verdicts;
@@ -36,4 +38,13 @@ pub(super) fn check_drift(facts: &Facts, _: &ClusterView) -> Verdicts {
     } else {
         report.drift.iter().filter_map(verdict).collect()
     })
+}
+
+pub(super) fn check_function_creators(facts: &Facts, view: &ClusterView) -> Verdicts {
+    let is_open = view.engine == Some(EngineKind::Mariadb)
+        && facts.parameters.as_ref().is_ok_and(|report| !report.is_off(TRUST_FUNCTION_CREATORS));
+    let message = "an account with CREATE ROUTINE can run its functions with all privileges on the replicas";
+    let remedy = "Unless applications create functions or triggers, run \
+        `regentctl config set parameters.log_bin_trust_function_creators=OFF`. See docs/security/accounts.md.";
+    Ok(is_open.then(|| warning(message, remedy)).into_iter().collect())
 }

@@ -188,10 +188,11 @@ impl Dialect {
             if part.table.is_some() && into == part.database { "CREATE DATABASE IF NOT EXISTS" } else { "CREATE DATABASE" };
         sql.run(call, &format!("{verb} {}", identifier(into))).await?;
         if self.kind == EngineKind::Mariadb {
-            let (password, pattern) = (literal(config.admin_password.reveal()), identifier(&into.replace('_', "\\_")));
+            let create = crate::mariadb::accounts::replace_account_sql(LOADER, "localhost", &config.admin_password);
+            let pattern = identifier(&into.replace('_', "\\_"));
             // Definitions may use tables, sequences and functions of other databases.
             let account = format!(
-                "CREATE OR REPLACE USER {LOADER}@localhost IDENTIFIED BY {password}; GRANT ALL ON {pattern}.* TO {LOADER}@localhost; \
+                "{create}; GRANT ALL ON {pattern}.* TO {LOADER}@localhost; \
                  GRANT SET USER, SELECT, INSERT, EXECUTE ON *.* TO {LOADER}@localhost"
             );
             sql.run(call, &account).await?;

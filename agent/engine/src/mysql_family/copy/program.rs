@@ -3,13 +3,15 @@
 use std::fmt;
 
 use super::sink::LENIENT_SETUP;
-use super::{Sink, query_first_column, statement_call};
+use super::{Sink, query_first_column, script_text, statement_call};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Session, identifier, literal};
 use crate::mysql_family::tokens;
 
 /// "Unknown table", as returned for `information_schema.LIBRARIES`, which only MySQL 9 has.
 const ER_UNKNOWN_TABLE: u16 = 1109;
+/// In these, a backslash or backtick can be half of a character, which a client that reads UTF-8 would take for syntax.
+const AMBIGUOUS_CHARSETS: [&str; 5] = ["big5", "cp932", "gb18030", "gbk", "sjis"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -32,6 +34,7 @@ pub(crate) struct Program {
     create_sql: String,
     /// The `SET` statement for the session settings that the program was created under.
     settings: String,
+    sql_mode: String,
     /// The database's collation when the program was created, and its current one, if they differ.
     pub(crate) collations: Option<(String, String)>,
     /// Checksums of the program's catalog attributes, for comparing the copy with the source.
@@ -94,6 +97,7 @@ impl Program {
                     checksums,
                     create_sql: String::new(),
                     settings: String::new(),
+                    sql_mode: String::new(),
                     collations: None,
                 };
                 program.read_statement(session, &current).await.map_err(|error| error.with_object(&program))?;
@@ -121,10 +125,12 @@ impl Program {
             .filter(|name| row.get(*name).is_some())
             .map(|name| format!("{name} = {}", literal(&row.text(name))))
             .collect();
-        self.create_sql = match std::str::from_utf8(bytes) {
-            Ok(text) => text.to_owned(),
+        self.sql_mode = row.text("sql_mode");
+        let is_unambiguous = |text: &&str| text.is_ascii() || !AMBIGUOUS_CHARSETS.contains(&&*row.text("character_set_client"));
+        self.create_sql = match std::str::from_utf8(bytes).ok().filter(is_unambiguous) {
+            Some(text) => text.to_owned(),
             // Convert the definition to UTF-8. Its literals keep their meaning, because `collation_connection` is unchanged.
-            Err(_) => {
+            None => {
                 settings.push("character_set_client = utf8mb4".to_owned());
                 let text = format!("CONVERT(x'{}' USING {})", hex::encode(bytes), literal(&row.text("character_set_client")));
                 let converted = query_first_column(session, &format!("SELECT CONVERT({text} USING utf8mb4)")).await?.concat();
@@ -172,7 +178,7 @@ impl Program {
         }
         let (before, after) = self.setup_and_reset_sql();
         let drop = format!("DROP {} IF EXISTS {}", self.keyword, identifier(&self.name));
-        format!("{before};\n{drop};\nDELIMITER ;;\n{}\n;;\nDELIMITER ;\n{after}", tokens.concat())
+        format!("{before};\n{drop};\n{}\n{after}", script_text::lines(&tokens.concat(), &self.sql_mode))
     }
 
     fn setup_and_reset_sql(&self) -> (String, String) {

@@ -49,7 +49,7 @@ impl Administrator {
         {
             let is_plugin = name.contains('.') || plugins.iter().any(|plugin| name.starts_with(plugin));
             let is_loose = is_plugin && (running.is_empty() || running.contains_key(name));
-            options.push(format!("--{}{name}={value}", if is_loose { "loose-" } else { "" }));
+            options.push(format!("--{}{name}={}", if is_loose { "loose-" } else { "" }, server_check::argument(name, value)));
         }
         let output = server_check::run(host, self.kind, options.into_iter(), Vec::new()).await?;
         let mut check = parse(&output, changed);
@@ -57,7 +57,6 @@ impl Administrator {
             let bytes: u64 = parameters.get(name).and_then(|value| expression(name, value).parse().ok()).unwrap_or(0);
             check.require_memory(name, bytes >> 20, &output);
         }
-        check.unlisted = changed.iter().filter(|option| !running.contains_key(&variable(option))).cloned().collect();
         if let Some(session) = session.as_mut().filter(|_| check.errors.is_empty()) {
             for option in changed {
                 self.try_set(session, (option, parameters.get(option)), &running, &mut check).await?;

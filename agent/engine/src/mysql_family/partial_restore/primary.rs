@@ -8,7 +8,7 @@ use super::unfinished::Unfinished;
 use super::{ACTION, admin_target};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::copy::{ProgramKind, Table, query_first_column, statement_call};
+use crate::mysql_family::copy::{Program, ProgramKind, Sink, Table, query_first_column, statement_call};
 use crate::mysql_family::session::{Session, Target, escape_wildcards, identifier, literal};
 use crate::partial_restore::{Part, STAGING, already_exists};
 
@@ -20,12 +20,13 @@ pub(crate) const LOADER: &str = "restore_part";
 pub(super) struct Primary {
     kind: EngineKind,
     session: Session,
+    target: Target,
 }
 
 impl Primary {
     pub(super) async fn connect(kind: EngineKind, target: &Target) -> Result<Self, EngineError> {
         let target = target.clone().with_setup("SET lock_wait_timeout = 30, foreign_key_checks = 0, wait_timeout = 604800");
-        Ok(Self { kind, session: target.connect(&statement_call()).await? })
+        Ok(Self { kind, session: target.connect(&statement_call()).await?, target })
     }
 
     async fn catalog_has_row(&mut self, catalog: &str, condition: String) -> Result<bool, EngineError> {
@@ -104,16 +105,13 @@ impl Primary {
         if self.kind != EngineKind::Mariadb {
             return Ok(admin_target(self.kind, config));
         }
-        let (account, password) = (format!("{LOADER}@localhost"), literal(config.admin_password.reveal()));
+        let account = format!("{LOADER}@localhost");
+        let create = crate::mariadb::accounts::replace_account_sql(LOADER, "localhost", &config.admin_password);
         let grants =
             [STAGING, into].map(|database| format!("GRANT ALL ON {}.* TO {account}", identifier(&escape_wildcards(database))));
         // Also grant global privileges, because definitions may use tables, sequences and functions of other databases.
         let others = format!("GRANT SET USER, SELECT, INSERT, EXECUTE ON *.* TO {account}");
-        self.run_if_primary(&format!(
-            "CREATE OR REPLACE USER {account} IDENTIFIED BY {password}; {}; {others}",
-            grants.join("; ")
-        ))
-        .await?;
+        self.run_if_primary(&format!("{create}; {}; {others}", grants.join("; "))).await?;
         Ok(Target::new("localhost", config.port, LOADER, &config.admin_password)
             .without_tls()
             .with_socket(&config.run_dir.join("mariadb.sock")))
@@ -179,11 +177,31 @@ impl Primary {
 
     /// Runs `sql`, or fails if the server is read-only. Without this check, the agent's account could write to a demoted MariaDB
     /// primary and make it diverge.
-    pub(super) async fn run_if_primary(&mut self, sql: &str) -> Result<(), EngineError> {
-        if !self.session.is_writable(&statement_call()).await? {
-            return Err(EngineError::new(ACTION, Fault::ReadOnly, "this server is no longer the primary"));
+    /// Creates and takes out the programs that need `SUPER` here, which the loader must not have. Creating them runs no user's
+    /// code. Returns those that the server refused.
+    pub(super) async fn create_privileged(&mut self, all: &mut Vec<Program>) -> Result<Vec<(Program, EngineError)>, EngineError> {
+        let restricts = "SELECT 1 FROM DUAL WHERE NOT @@log_bin_trust_function_creators";
+        if self.kind != EngineKind::Mariadb || query_first_column(&mut self.session, restricts).await?.is_empty() {
+            return Ok(Vec::new());
         }
+        let (mut sink, mut refused) = (Sink::connect(&self.target, None).await?, Vec::new());
+        let programs: Vec<_> =
+            all.extract_if(.., |each| matches!(each.kind, ProgramKind::Routine | ProgramKind::Trigger)).collect();
+        for program in programs {
+            self.require_primary().await?;
+            refused.extend(Program::create_all(vec![program], &mut sink).await?);
+        }
+        Ok(refused)
+    }
+
+    pub(super) async fn run_if_primary(&mut self, sql: &str) -> Result<(), EngineError> {
+        self.require_primary().await?;
         Ok(self.session.run(&statement_call(), sql).await?)
+    }
+
+    async fn require_primary(&mut self) -> Result<(), EngineError> {
+        let is_writable = self.session.is_writable(&statement_call()).await?;
+        is_writable.then_some(()).ok_or_else(|| EngineError::new(ACTION, Fault::ReadOnly, "this server is no longer the primary"))
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use regent_supervisor::protocol::{FileContent, Tool};
 
 use super::toc::{Batch, Entry, Owners, Toc};
-use super::{OwnerLogin, drop_roles};
+use super::{OwnerLogin, WITH_USERS_CODE, drop_roles};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::postgres::directory::run_tool;
@@ -103,6 +103,7 @@ impl<'a> Archive<'a> {
             let id = ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into();
             owners.entry(id).or_default().push(row.optional("owner").map(str::to_owned));
         }
+        self.refuse_shared_code(source, entries, &owners).await?;
         let unknown = |entry| EngineError::new(ACTION, Fault::Refused, format!("{entry} was dropped during the dump"));
         let mut admin = to.admin.connect(source.call()).await?;
         for batch in self.toc.batches(entries, &owners).map_err(unknown)? {
@@ -113,6 +114,21 @@ impl<'a> Archive<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Linking the tables of two owners takes the privileges of both, which the functions of one must not get.
+    async fn refuse_shared_code(
+        &self,
+        source: &mut SessionGuard<'_>,
+        entries: &[&Entry],
+        owners: &Owners,
+    ) -> Result<(), EngineError> {
+        let rows = source.rows(WITH_USERS_CODE).await?;
+        let with_code = rows.iter().map(|row| ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into()).collect();
+        self.toc.shared_code(entries, owners, &with_code).map_or(Ok(()), |entry| {
+            let reason = format!("{entry} needs the privileges of several owners, and would call an ordinary role's function");
+            Err(EngineError::new(ACTION, Fault::Refused, reason))
+        })
     }
 
     async fn restore_as_owner(

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::Ids;
 use crate::config::Secret;
 use crate::error::EngineError;
+use crate::postgres::passwords::verifier;
 use crate::postgres::session::{Call, Row, SessionGuard, Target, identifier, literal};
 use crate::user_accounts::random_password;
 
@@ -92,7 +93,7 @@ impl OwnerLogin {
             owners.iter().map(|owner| literal(owner)).collect::<Vec<_>>().join(", "),
             literal(needs.text("needs"))
         );
-        let role = create_role_sql(&name, &format!("PASSWORD {}", literal(password.reveal())), owners);
+        let role = create_role_sql(&name, &format!("PASSWORD {}", verifier(password.reveal())), owners);
         admin.run(&format!("{role}; DO {}", literal(&prepare))).await?;
         Ok(Self { name, password })
     }

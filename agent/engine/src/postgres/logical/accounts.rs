@@ -9,6 +9,7 @@ use regent_core::logical::MigrationRecord;
 use super::super::session::{Call, SessionGuard, identifier, literal};
 use super::{CONTROL_DB, DEFAULT_DB, LogicalMigration};
 use crate::error::EngineError;
+use crate::postgres::passwords::verifier;
 
 /// A property of a role or database, with the statements that set and undo it. The sort order is a valid execution order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,7 +97,7 @@ impl LogicalMigration {
             let mut steps = reconcile_statements(&desired, &current, &state.own_roles);
             let login = &self.endpoint.login;
             if !reads_passwords && !current.iter().any(|property| property.role == *login) {
-                steps.push(format!("ALTER ROLE {} PASSWORD {}", identifier(login), literal(self.endpoint.password.reveal())));
+                steps.push(format!("ALTER ROLE {} PASSWORD {}", identifier(login), verifier(self.endpoint.password.reveal())));
             }
             if steps.is_empty() {
                 break;

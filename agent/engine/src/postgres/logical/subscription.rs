@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use super::super::as_owner::create_role_sql;
+use super::super::as_owner::{WITH_USERS_CODE, create_role_sql};
 use super::super::session::{Call, SessionGuard, literal};
 use super::{LogicalMigration, SHORT_TIMEOUT, definitions, query_names};
-use crate::error::EngineError;
+use crate::error::{EngineError, Fault};
 
 /// The name prefix of the dedicated role that owns a subscription and applies its changes. The database's OID follows.
 pub(super) const APPLIER_PREFIX: &str = "regent_apply_";
@@ -54,7 +54,18 @@ impl LogicalMigration {
         let owners = format!(
             "SELECT rolname AS name FROM pg_roles WHERE NOT rolsuper AND rolname !~ '^pg_' AND oid IN (SELECT relowner FROM {tables})"
         );
-        let create = create_role_sql(&role, "BYPASSRLS", &query_names(session, &owners).await?.into_iter().collect());
+        let owners = query_names(session, &owners).await?;
+        let with_code =
+            format!("SELECT c.oid::regclass::text AS name FROM {tables} AND (c.tableoid, c.oid) IN ({WITH_USERS_CODE})");
+        if let ([_, _, ..], Some(table)) = (&owners[..], query_names(session, &with_code).await?.first()) {
+            let reason = format!(
+                "the functions of {table} would run with the privileges of {}: give the tables one owner, or migrate to \
+                 PostgreSQL 16 or later without forced row security",
+                owners.join(", ")
+            );
+            return Err(session.call().error(Fault::Refused, reason));
+        }
+        let create = create_role_sql(&role, "BYPASSRLS", &owners.into_iter().collect());
         // Make the role a superuser briefly, because version 15 transfers a subscription only to a superuser.
         Ok(format!(
             "{create}; ALTER ROLE {role} SUPERUSER; ALTER SUBSCRIPTION {name} OWNER TO {role}; ALTER ROLE {role} NOSUPERUSER; \

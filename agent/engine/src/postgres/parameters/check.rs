@@ -15,6 +15,9 @@ const LIBRARY_LISTS: [&str; 3] = ["shared_preload_libraries", "session_preload_l
 const RULES_MAX: usize = 120 << 10;
 /// These errors end a successful trial. The second one is from version 14, which cannot compute its memory size.
 const EXPECTED_ERRORS: [&str; 2] = ["required WAL directory", "\"shared_memory_size\""];
+/// The prefixes under which this server's extensions have, or may get, parameters.
+const EXTENSIONS: &str = "SELECT lower(split_part(name, '.', 1)) AS name FROM pg_settings WHERE name LIKE '%.%' \
+    UNION SELECT regexp_replace(file, '^(lib)?(.*)[.]so$', '\\2') FROM pg_config, pg_ls_dir(setting, true, false) file WHERE name = 'PKGLIBDIR'";
 
 impl Postgres {
     pub(super) async fn check_parameters(
@@ -40,6 +43,10 @@ impl Postgres {
             let fixed = "SELECT lower(name) AS name FROM pg_settings WHERE context = 'postmaster' OR source = 'command line'";
             let fixed = session.rows(fixed).await?;
             check.reloadable = changed.iter().filter(|name| fixed.iter().all(|row| row.text("name") != *name)).cloned().collect();
+            let extensions = session.rows(EXTENSIONS).await?;
+            let is_known = |prefix: &str| extensions.iter().any(|row| row.text("name") == prefix);
+            let is_of_extension = |name: &&String| name.split_once('.').is_some_and(|(prefix, _)| is_known(prefix));
+            check.unlisted = changed.iter().filter(is_of_extension).cloned().collect();
         }
         Ok(check)
     }
@@ -56,7 +63,10 @@ fn options(parameters: &Parameters) -> Vec<String> {
         [shared, session].map(str::to_owned).into_iter().filter(|list| !list.is_empty()).chain(plugins).collect();
     parameters.insert(LIBRARY_LISTS[0].to_owned(), libraries.join(","));
     parameters.insert("superuser_reserved_connections".to_owned(), settings::RESERVED_CONNECTIONS.to_string());
-    parameters.iter().flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={value}")]).collect()
+    parameters
+        .iter()
+        .flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={}", server_check::argument(name, value))])
+        .collect()
 }
 
 /// Splits the server's output into (severity, message). A message includes its detail, hint and line number.

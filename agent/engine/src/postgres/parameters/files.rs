@@ -1,9 +1,10 @@
 //! Moves a member's parameters from the command line, which a reload cannot change, into files.
 //!
-//! Temporary servers keep them on the command line, and start with both files empty.
+//! Temporary servers keep them on the command line, except for secrets, because other users can read it.
 
 use std::path::Path;
 
+use regent_core::configuration::is_secret_parameter;
 use regent_core::{EngineKind, server_settings};
 use regent_supervisor::protocol::{FileContent, Start};
 
@@ -45,7 +46,13 @@ pub(super) fn take_parameters(start: &mut Start) -> FileContent {
     if has_cron && !parameters.contains_key("cron.host") {
         parameters.entry("cron.use_background_workers".to_owned()).or_insert_with(|| "on".to_owned());
     }
-    file(PARAMETERS_FILE, parameters.iter().map(|(name, value)| line(name, value)).collect())
+    let secrets = start.files.iter().filter(|file| file.path == Path::new(PARAMETERS_FILE)).map(|file| file.text.clone());
+    file(PARAMETERS_FILE, parameters.iter().map(|(name, value)| line(name, value)).chain(secrets).collect())
+}
+
+pub(in crate::postgres) fn secret_parameters(all: &[(String, String)]) -> FileContent {
+    let secrets = all.iter().filter(|(name, value)| is_secret_parameter(name, value));
+    file(PARAMETERS_FILE, secrets.map(|(name, value)| line(name, value)).collect())
 }
 
 fn line(name: &str, value: &str) -> String {

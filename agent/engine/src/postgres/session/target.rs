@@ -158,6 +158,8 @@ impl Target {
         self.with_setting("synchronous_commit", "local")
             .with_setting("log_statement", "none")
             .with_setting("log_min_duration_statement", "-1")
+            .with_setting("log_min_duration_sample", "-1")
+            .with_setting("log_transaction_sample_rate", "0")
             .with_setting("log_min_error_statement", "panic")
             // Keep messages in English, because errors are also classified by their text.
             .with_setting("lc_messages", "C")

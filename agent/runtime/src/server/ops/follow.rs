@@ -97,6 +97,7 @@ impl Executor {
     /// restart would not make it faster.
     async fn start_replication(&self, upstream: &Upstream) -> Result<(), EngineError> {
         let deadline = if self.shared.saturation.is_server_slow() { SLOW_START_TIMEOUT } else { START_TIMEOUT };
+        self.engine.prepare_follow(self.shared.host()).await?;
         until_superseded(self.engine.follow(upstream, deadline), &upstream.superseded, self.timeout()).await
     }
 
