@@ -37,7 +37,7 @@ paths:
   /migrate/: [adopt, move-in, data/migration]
   /operation: [operations, transient/recorded]
   /declared: [kube-platform/users, kube-platform/restored-accounts]
-  /parameters: [operations, kube-parameters]
+  /parameters: [operations, kube-parameters, privileges/token]
   /partial_restore: [data/partial]
   /changes: [data/changes]
   /contents: [data/contents]
@@ -524,6 +524,23 @@ rows:
     needs: [root, micromamba]
     seconds: 120
     run: chaos/data/run.sh $ENGINE test_privileges_replies.py
+  - name: privileges/token
+    needs: [root, micromamba]
+    seconds: 90
+    run: chaos/data/run.sh $ENGINE test_privileges_token.py
+  - name: privileges/secrets
+    needs: [root, micromamba]
+    seconds: 210
+    run: chaos/data/run.sh $ENGINE test_privileges_secrets.py
+  - name: privileges/text
+    needs: [root, micromamba]
+    seconds: 90
+    run: chaos/proxy/run.sh $ENGINE test_privileges_text.py
+  - name: privileges/services
+    engines: [postgres]
+    needs: [nodes, micromamba]
+    seconds: 180
+    run: chaos/pods/run.sh test_services.py --engine $ENGINE
   - name: privileges/addresses
     needs: [root, micromamba]
     seconds: 90

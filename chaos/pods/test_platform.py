@@ -3,6 +3,7 @@
 import ipaddress
 import os
 import time
+from functools import partial
 from pathlib import Path
 
 from commands import CHAOS, error_of, run, step, wait_for
@@ -42,15 +43,21 @@ def create(issuer):
 
     issuer.issue()
     ACCESS.paste("Allow other clients", "Copy a connection Secret", "Expose a Service", "Use your own certificate", values=VALUES)
-    PODS.paste("Server metrics", "Volumes, variables and sidecars")
+    PODS.paste("Server metrics", "Volumes, variables and sidecars", values={"192.0.2.0/24": NODES})
     SHOP.wait_until_ready()
     assert PROD.field("service/shop-primary", ".spec.type") == "LoadBalancer"
     port, up = (9187, "\npg_up 1") if POSTGRES else (9104, "\nmysql_up 1")
     for pod in SHOP.pods():
-        metrics = run("curl", "-fsS", "--noproxy", "*", f"http://{pod['status']['podIP']}:{port}/metrics", quiet=True)
+        metrics = scrape(pod, port, "metrics")
         failed = [line for line in metrics.splitlines() if "collector_success{" in line and line.endswith(" 0")]
         assert up in metrics and not failed, failed
+        for path in ("probe", "metrics"):
+            assert "404" in error_of(partial(scrape, pod, port, f"{path}?target=127.0.0.1:1"))
     step("the pods have the certificate, the exporter and the volume")
+
+
+def scrape(pod, port, path):
+    return run("curl", "-fsS", "--noproxy", "*", f"http://{pod['status']['podIP']}:{port}/{path}", quiet=True)
 
 
 def shown_certificate(pod):

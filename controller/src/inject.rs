@@ -48,6 +48,7 @@ use serde_json::Value;
 pub use crate::compat::inject::*;
 use crate::names;
 use adoption::Adoption;
+pub(crate) use annotations::EXPORTER_PORT;
 pub(crate) use annotations::SETTINGS;
 pub use annotations::{Repoint, SlicePort};
 pub(crate) use assigned_user::set_placeholder_uid;

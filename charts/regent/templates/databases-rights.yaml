@@ -56,6 +56,12 @@ spec:
       expression: >-
         variables.kind == 'services' && variables.marks && object.metadata.?labels[?'app.kubernetes.io/managed-by'] == optional.of('regent') &&
         object.spec.?selector == oldObject.spec.?selector && object.spec.ports.map(one, one.targetPort) == oldObject.spec.ports.map(one, one.targetPort)
+    # It may create a cluster's Service with its template, and leaves the selector to the cluster's controller.
+    - name: precreated
+      expression: >-
+        variables.kind == 'services' && oldObject == null && !has(object.spec.selector) &&
+        object.metadata.?labels[?'app.kubernetes.io/managed-by'] == optional.of('regent') &&
+        ['-primary', '-replicas'].exists(suffix, object.metadata.name == object.metadata.labels[?'regent.dev/cluster'].orValue('') + suffix)
     - name: privileged
       expression: >-
         has(namespaceObject.metadata.labels) && 'pod-security.kubernetes.io/enforce' in namespaceObject.metadata.labels &&
@@ -65,7 +71,7 @@ spec:
       message: the Database controller may create a pod only as a dry run
       reason: Forbidden
     - expression: >-
-        variables.kind == 'pods' || variables.template || variables.password || variables.size || variables.begins || (variables.kind != 'persistentvolumeclaims' && [object, oldObject].all(one, one == null ||
+        variables.kind == 'pods' || variables.template || variables.precreated || variables.password || variables.size || variables.begins || (variables.kind != 'persistentvolumeclaims' && [object, oldObject].all(one, one == null ||
         (has(one.metadata.labels) && 'app.kubernetes.io/managed-by' in one.metadata.labels &&
         one.metadata.labels['app.kubernetes.io/managed-by'] == 'regent-databases')))
       message: who sees to databases may write its own objects only, the application's password and the size of a member's volume
@@ -77,8 +83,8 @@ spec:
       reason: Forbidden
     - expression: >-
         variables.kind != 'services' || object == null ||
-        ((variables.template || ['regent.dev/proxy', 'regent.dev/cluster'].exists(label, label in object.spec.?selector.orValue({}))) &&
-        (oldObject == null ? object.spec.type == 'ClusterIP' && size(object.spec.?externalIPs.orValue([])) == 0
+        ((variables.template || variables.precreated || ['regent.dev/proxy', 'regent.dev/cluster'].exists(label, label in object.spec.?selector.orValue({}))) &&
+        (oldObject == null ? object.spec.type != 'ExternalName' && size(object.spec.?externalIPs.orValue([])) == 0
         : object.spec.?externalName == oldObject.spec.?externalName &&
         object.spec.?externalIPs == oldObject.spec.?externalIPs))
       message: a Service of the Database controller must select proxies or members, and lead to no other address

@@ -145,9 +145,13 @@ of networkpolicies
 refused "nor the members' NetworkPolicy" "of a proxy or of allowedClients only" as "$keeper" DELETE "$path/shop?$dry"
 # creates RESOURCE JQ-FILTER
 creates() { of "$1" && as "$keeper" POST "$path?$dry" "$(made more | jq -c "$2")"; }
-for change in '.selector = { a: "b" }' '.type = "NodePort"' '.externalIPs = ["192.0.2.1"]'; do
+for change in '.selector = { a: "b" }' '.type = "ExternalName" | .externalName = "example.org"' '.externalIPs = ["192.0.2.1"]'; do
   refused "no Service that it creates has $change" "must select proxies" creates services ".spec |= ($change)"
 done
+precreated() { creates services ".metadata |= (.name = \"$1\" | .labels = { \"app.kubernetes.io/managed-by\": \"regent\", \"regent.dev/cluster\": \"new\" }) | $2"; }
+allowed "it creates a cluster's Service as a load balancer" precreated new-primary '.spec |= (del(.selector) | .type = "LoadBalancer")'
+refused "but not with a selector" "own objects only" precreated new-primary .
+refused "nor under another name" "own objects only" precreated web 'del(.spec.selector)'
 refused "its budgets cover no other pods" "must select proxies" creates poddisruptionbudgets '.spec.selector = {}'
 refused "it may not create a ServiceAccount token Secret" "for applications and stores only" as "$keeper" POST "$core/secrets?$dry" \
   "$(thing v1 Secret more ',"type":"kubernetes.io/service-account-token"' | jq -c '.metadata.annotations = { "kubernetes.io/service-account.name": "default" }')"
@@ -193,15 +197,22 @@ done
 allowed "an editor sets scheduling fields" asks regent-edit \
   '"pod":{"spec":{"nodeSelector":{"disk":"fast"},"tolerations":[{"operator":"Exists"}]},"metadata":{"annotations":{"regent.dev/settings":"{}"}}}'
 for own in archive_command SSL-Passphrase-Command archive_library dynamic_library_path loose_plugin_dir ' plugin_dir' wsrep_notify_cmd; do
-  refused "an editor may not set $own" "runs programs" asks regent-edit "\"settings\":{\"$own\":\"/tmp/x\"}"
+  refused "an editor may not set $own" "not known to grant nothing" asks regent-edit "\"settings\":{\"$own\":\"/tmp/x\"}"
 done
-refused "nor load a library from a file" "runs programs" asks regent-edit '"settings":{"shared_preload_libraries":"/tmp/x"}'
+refused "nor load a library from a file" "settings.shared_preload_libraries" asks regent-edit '"settings":{"shared_preload_libraries":"/tmp/x"}'
 for own in '"log_filename":"postgresql.auto.conf"' '"log_directory":"."' '"general-log-file":"/tmp/x"' '"Loose-Init-Conn":"DROP TABLE t"'; do
-  refused "an editor may not set $own" "free text" asks regent-edit "\"settings\":{$own}"
+  refused "an editor may not set $own" "not known to grant nothing" asks regent-edit "\"settings\":{$own}"
   allowed "an administrator may set it" asks admin "\"settings\":{$own}"
 done
-allowed "an editor sets fractions, lists, time zones and character sets" asks regent-edit \
-  '"settings":{"long_query_time":"0.5","tls_version":"TLSv1.2,TLSv1.3","TimeZone":"Europe/Berlin","init_connect":"SET NAMES utf8mb4"}'
+# sets ENGINE SETTINGS
+sets() { as regent-edit POST "$kinds/databases?$dry" "$(thing regent.dev/v1alpha1 Database more ",\"spec\":{\"engine\":\"$1\",\"settings\":{$2}}")"; }
+for own in 'mysql "mandatory_roles":"app_owner"' 'mysql "Loose-activate-all-roles-on-login":"ON"' 'mysql "mandatory_r":"app_owner"' \
+  'mariadb "skip_log_bin_trust_function_creators":"OFF"' 'mariadb "plugin_load_add":"handlersocket"' 'postgres "plperl.on_init":"1"'; do
+  refused "an editor may not set $own" "not known to grant nothing" sets "${own%% *}" "${own#* }"
+done
+allowed "an editor sets fractions, lists and character sets" sets mysql \
+  '"long_query_time":"0.5","tls_version":"TLSv1.2,TLSv1.3","init_connect":"SET NAMES utf8mb4","skip-name-resolve":"ON","loose_skip_local_infile":""'
+allowed "time zones, and an application's parameters" sets postgres '"TimeZone":"Europe/Berlin","app.tenant":"7"'
 allowed "an administrator may set it" asks admin '"settings":{"archive_command":"/bin/true"}'
 allowed "an editor sets other parameters, and loads the image's libraries" asks regent-edit '"settings":{"work_mem":"8MB","shared_preload_libraries":"pg_stat_statements,auto_explain"}'
 refused "an editor may not choose the image" "another image" asks regent-edit '"image":"example.org/any"'

@@ -9,6 +9,17 @@ for field in '"administrator":true' '"users":[{"name":"blog"}]' '"databases":[{"
 done
 refused "exposing a Service takes the right to update it" "update services" changes regent-admin usual '"services":{"primary":{"type":"NodePort"}}'
 refused "allowing clients takes the right to create policies" "create networkpolicies" changes regent-admin usual '"allowedClients":[{"podSelector":{}}]'
+refused "so does allowing scrapers" "create networkpolicies" changes regent-admin usual '"metrics":{"allowedScrapers":[{"podSelector":{}}]}'
+exists guarded '"settings":{"log_file_mode":"0600","work_mem":"8MB"}'
+refused "an editor does not remove a restricted parameter" "settings.log_file_mode" changes regent-edit guarded '"settings":{"log_file_mode":null}'
+allowed "but an ordinary one" changes regent-edit guarded '"settings":{"work_mem":null}'
+# warns TEMPLATE
+warns() {
+  curl -sSi --noproxy '*' -m 60 -X PATCH -H "Content-Type: $merge" "http://$address$kinds/databases/usual?$dry" \
+    --data "{\"spec\":{\"services\":{\"members\":{\"type\":\"LoadBalancer\"$1}}}}" | grep -i '^warning:.*whole internet'
+}
+allowed "a load balancer without source ranges gets a warning" eventually warns ''
+allowed "one with them does not" not warns ',"loadBalancerSourceRanges":["10.0.0.0/8"]'
 refused "an exporter's image takes the right to create pods" "create pods" changes regent-admin usual '"metrics":{"image":"mine:1"}'
 refused "an editor does not promote" "other site" \
   as regent-edit PATCH "$kinds/databases/usual?$dry" '{"metadata":{"annotations":{"regent.dev/promote":"forced"}}}' "$merge"

@@ -99,6 +99,8 @@ impl Platform<'_> {
         progress.is_held |= self.is_new() && !progress.has_certificate;
         let bootstrap = Box::pin(self.prepare_bootstrap(progress)).await;
         progress.is_held |= progress.report(bootstrap).is_none() && self.is_new();
+        let services = Box::pin(self.create_services()).await;
+        progress.report(services.map_err(|problem| problem.about("services")));
         Box::pin(self.prepare_logins(progress)).await;
         Box::pin(self.compare_passwords(stored, progress)).await;
         let mut desired = pod::with_platform_fields(self.database, self.spec, self.live.template(), progress);

@@ -3,6 +3,7 @@
 mod objects;
 pub mod spec;
 
+pub(super) use objects::service;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;

@@ -332,6 +332,7 @@ fn member_env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> 
     }
     values.extend(facts.backups.policy.as_ref().map(|policy| (BackupPlan::VARIABLE, policy.settings.to_string())));
     values.extend(facts.samples_performance.then(|| (pod_env::PERFORMANCE, true.to_string())));
+    values.extend(facts.exporter_port.map(|port| (pod_env::EXPORTER_PORT, port.to_string())));
     if let Some(percent) = &facts.verify_percent {
         values.push((pod_env::VERIFY_PERCENT, percent.clone()));
     }

@@ -46,6 +46,7 @@ pub(crate) struct Annotations {
     pub(crate) verify_percent: Option<String>,
     pub(crate) notifications: Vec<NotificationTarget>,
     pub(crate) performance: bool,
+    pub(crate) exporter_port: Option<u16>,
     /// The Secret with the user's client authentication rules.
     pub(crate) client_rules: Option<String>,
     pub(crate) tls_secret: Option<String>,
@@ -76,6 +77,7 @@ pub(crate) const SETTINGS: &str = "regent.dev/settings";
 const SERVER_SETTINGS: &str = "regent.dev/server-settings";
 const VERIFY_PERCENT: &str = "regent.dev/verify-percent";
 const PERFORMANCE: &str = "regent.dev/performance";
+pub(crate) const EXPORTER_PORT: &str = "regent.dev/exporter-port";
 const REPOINT: &str = "regent.dev/repoint";
 const ROUTER_ENDPOINT: &str = "regent.dev/router-endpoint";
 const TOKEN_NEEDS_TLS: &str = "regent.dev/token-needs-tls";
@@ -139,7 +141,8 @@ impl Annotations {
                 ENTRYPOINT => parsed.entrypoint = Some(parse_entrypoint(value)?),
                 DATA_DIR => parsed.data_dir = Some(parse_data_dir(value)?),
                 CONTAINER => parsed.container = Some(value.clone()),
-                PORT => parsed.port = Some(parse_port(value)?),
+                PORT => parsed.port = Some(parse_port(PORT, value)?),
+                EXPORTER_PORT => parsed.exporter_port = Some(parse_port(EXPORTER_PORT, value)?),
                 SETTINGS => parsed.cluster_settings = Some(parse_settings(value)?),
                 SERVER_SETTINGS => parsed.server_settings = parse_server_settings(value)?,
                 VERIFY_PERCENT => parsed.verify_percent = Some(parse_percent(value)?),
@@ -196,9 +199,9 @@ fn parse_data_dir(value: &str) -> Result<String, Refusal> {
     if valid { Ok(trimmed.to_owned()) } else { Err(invalid_annotation(DATA_DIR, value, "give an absolute path without '..'")) }
 }
 
-fn parse_port(value: &str) -> Result<u16, Refusal> {
+fn parse_port(name: &'static str, value: &str) -> Result<u16, Refusal> {
     let port = value.parse().ok().filter(|port| *port != 0);
-    port.ok_or_else(|| invalid_annotation(PORT, value, "give a number from 1 to 65535"))
+    port.ok_or_else(|| invalid_annotation(name, value, "give a number from 1 to 65535"))
 }
 
 /// Parses the first member's ID. Member IDs are also 32-bit server IDs, and later members count up from this one. So the maximum

@@ -72,6 +72,7 @@ pub struct Facts {
     pub verify_percent: Option<String>,
     pub(crate) notifications: Vec<NotificationTarget>,
     pub(crate) samples_performance: bool,
+    pub(crate) exporter_port: Option<u16>,
     /// The Secret with the user's client authentication rules.
     pub(crate) client_rules_secret: Option<String>,
     /// The Secret with the server's certificate.
@@ -166,6 +167,7 @@ impl Facts {
             verify_percent: annotations.verify_percent,
             notifications: annotations.notifications,
             samples_performance: annotations.performance,
+            exporter_port: annotations.exporter_port,
             client_rules_secret: annotations.client_rules,
             tls_secret: annotations.tls_secret,
             migration_secret: annotations.migration,

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, OwnerReference};
 use kube::ResourceExt as _;
+use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
 use super::spec::ServiceTemplate;
@@ -21,14 +23,25 @@ fn ports(numbers: &[u16]) -> Value {
     numbers.iter().map(|port| json!({ "protocol": "TCP", "port": port })).collect()
 }
 
+/// The part of a Service that `template` describes.
+fn template_fields(template: &ServiceTemplate) -> Result<Value, Problem> {
+    let mut spec = template.clone();
+    let annotations = std::mem::take(&mut spec.annotations);
+    match annotations.keys().find(|key| key.starts_with("regent.dev/")) {
+        Some(key) => Err(Problem::invalid(format!("the annotation {key} is reserved: remove it"))),
+        None => Ok(json!({ "apiVersion": "v1", "kind": "Service", "metadata": { "annotations": annotations }, "spec": spec })),
+    }
+}
+
 impl Platform<'_> {
     /// NetworkPolicies add up, so the members' and the proxies' own policies stay as they are.
     pub(super) async fn allow_clients(&self, status: &mut PlatformStatus) -> Result<(), Problem> {
         let (cluster, engine, from) = (self.cluster.as_str(), self.database.spec.engine, &self.spec.allowed_clients);
-        let clients = json!({ "from": from, "ports": ports(&[engine.port(), names::ROUTER_PORT, names::READ_ROUTER_PORT]) });
         // A rule with an empty `from` would admit everyone.
-        let clients = (!from.is_empty()).then_some(clients);
-        let scrapers = self.spec.metrics.as_ref().map(|_| json!({ "ports": ports(&[pod::exporter_port(engine)]) }));
+        let rule = |from: &[Value], numbers: &[u16]| (!from.is_empty()).then(|| json!({ "from": from, "ports": ports(numbers) }));
+        let clients = rule(from, &[engine.port(), names::ROUTER_PORT, names::READ_ROUTER_PORT]);
+        let scrapers =
+            self.spec.metrics.as_ref().and_then(|metrics| rule(&metrics.allowed_scrapers, &[pod::exporter_port(engine)]));
         let policy = |pods: Value, rules: Vec<&Value>| {
             (!rules.is_empty()).then(|| json!({ "podSelector": pods, "policyTypes": ["Ingress"], "ingress": rules }))
         };
@@ -50,17 +63,61 @@ impl Platform<'_> {
         format!("{}-member-{ordinal}", self.cluster)
     }
 
-    pub(super) async fn apply_services(&self, status: &mut PlatformStatus) -> Result<(), Problem> {
-        let services = self.spec.services.clone().unwrap_or_default();
-        let mut templates: BTreeMap<String, Option<&ServiceTemplate>> =
-            status.services.keys().map(|name| (name.clone(), None)).collect();
+    /// By the name of their Service.
+    fn templates(&self) -> BTreeMap<String, &ServiceTemplate> {
+        let Some(services) = &self.spec.services else { return BTreeMap::new() };
         let members = (0..self.database.spec.members).map(|ordinal| (self.member_service(ordinal), services.members.as_ref()));
         let others = [
             (self.cluster.primary(), services.primary.as_ref()),
             (self.cluster.replicas(), services.replicas.as_ref()),
             (proxy::name(self.database), self.database.spec.proxy.as_ref().and(services.proxy.as_ref())),
         ];
-        templates.extend(members.chain(others).filter(|(_, template)| template.is_some()));
+        members.chain(others).filter_map(|(name, template)| Some((name, template?))).collect()
+    }
+
+    /// Creates the missing Services with their templates, before anything else can create them without. A cloud's webhook may
+    /// choose the kind of load balancer only at that time.
+    pub(super) async fn create_services(&self) -> Result<(), Problem> {
+        for (name, template) in self.templates() {
+            if self.objects.get(Kind::Service, &name).await?.is_none() {
+                let mut service = self.plain_service(&name);
+                let fields = template_fields(template)?;
+                service.body["metadata"]["annotations"] = fields["metadata"]["annotations"].clone();
+                for (field, value) in fields["spec"].as_object().into_iter().flatten() {
+                    service.body["spec"][field] = value.clone();
+                }
+                self.template_objects().apply(&service).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// What the Service's own controller would create, or enough of it for that controller to complete it.
+    fn plain_service(&self, name: &str) -> Object {
+        if let Some(ordinal) = name.strip_prefix(&self.member_service("")) {
+            return self.object(Kind::Service, name, json!({ "spec": self.member_service_spec(ordinal) }));
+        } else if name == proxy::name(self.database) {
+            return proxy::service(self.database);
+        }
+        let ports = json!([{ "name": "db", "port": self.database.spec.engine.port(), "protocol": "TCP" }]);
+        let mut service =
+            self.object(Kind::Service, name, json!({ "spec": { "ipFamilyPolicy": "PreferDualStack", "ports": ports } }));
+        service.body["metadata"]["labels"] = json!({ names::MANAGED_BY: names::REGENT, names::CLUSTER: self.cluster.as_str() });
+        // The StatefulSet becomes its controlling owner, if it is ever created.
+        let mut owner = template::owner(self.database);
+        owner["controller"] = json!(false);
+        service.body["metadata"]["ownerReferences"] = json!([owner]);
+        service
+    }
+
+    fn template_objects(&self) -> Objects {
+        Objects::with_manager(TEMPLATE_MANAGER, self.client.clone(), &self.database.namespace().unwrap_or_default())
+    }
+
+    pub(super) async fn apply_services(&self, status: &mut PlatformStatus) -> Result<(), Problem> {
+        let mut templates: BTreeMap<String, Option<&ServiceTemplate>> =
+            status.services.keys().map(|name| (name.clone(), None)).collect();
+        templates.extend(self.templates().into_iter().map(|(name, template)| (name, Some(template))));
         let mut result = Ok(());
         for (name, template) in templates {
             status.services.entry(name.clone()).or_default();
@@ -86,19 +143,20 @@ impl Platform<'_> {
                 || (has_label(labels, names::MANAGED_BY, names::REGENT)
                     && has_label(labels, names::CLUSTER, self.cluster.as_str()))
         });
-        let Some(found) = found else {
+        // Until its own controller has completed a new Service, that would lose the fields that `create_services` has set.
+        let has_own_manager = |found: &DynamicObject| {
+            let applies = |entry: &&ManagedFieldsEntry| entry.operation.as_deref() == Some("Apply");
+            found.managed_fields().iter().filter(applies).any(|entry| entry.manager.as_deref() != Some(TEMPLATE_MANAGER))
+        };
+        let Some(found) = found.filter(has_own_manager) else {
             return template.map_or(Ok(String::new()), |_| Err(Problem::new("Changing", format!("waiting for Service {name}"))));
         };
-        let mut spec = template.cloned().unwrap_or_default();
-        let annotations = std::mem::take(&mut spec.annotations);
-        if let Some(key) = annotations.keys().find(|key| key.starts_with("regent.dev/")) {
-            return Err(Problem::invalid(format!("the annotation {key} is reserved: remove it")));
-        }
+        let mut body = template_fields(&template.cloned().unwrap_or_default())?;
         // With the UID, the request cannot create a Service that was deleted meanwhile.
-        let metadata = json!({ "name": name, "uid": found.uid(), "annotations": annotations });
-        let body = json!({ "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec });
-        let objects = Objects::with_manager(TEMPLATE_MANAGER, self.client.clone(), &found.namespace().unwrap_or_default());
-        let applied = objects.apply(&Object { kind: Kind::Service, name: name.to_owned(), body }).await?;
+        (body["metadata"]["name"], body["metadata"]["uid"]) = (json!(name), json!(found.uid()));
+        let is_database = |owner: &&OwnerReference| Some(&owner.uid) == self.database.metadata.uid.as_ref();
+        body["metadata"]["ownerReferences"] = json!(Vec::from_iter(found.owner_references().iter().filter(is_database)));
+        let applied = self.template_objects().apply(&Object { kind: Kind::Service, name: name.to_owned(), body }).await?;
         let ingress = &applied.data["status"]["loadBalancer"]["ingress"][0];
         Ok(ingress["ip"].as_str().or_else(|| ingress["hostname"].as_str()).unwrap_or_default().to_owned())
     }

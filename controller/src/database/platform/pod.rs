@@ -11,7 +11,7 @@ use crate::database::connection::fingerprint;
 use crate::database::kind::{Database, Engine};
 use crate::database::plan::name;
 use crate::database::{pod_merge, template};
-use crate::inject::{BOOTSTRAP_CHOICE, FIRST_MEMBER_ID, SOURCE_SECRET, TLS_SECRET};
+use crate::inject::{BOOTSTRAP_CHOICE, EXPORTER_PORT, FIRST_MEMBER_ID, SOURCE_SECRET, TLS_SECRET};
 
 pub(super) const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// These annotations change with values that a container reads only when it starts.
@@ -65,7 +65,7 @@ pub(super) fn exporter_port(engine: Engine) -> u16 {
     if engine == Engine::Postgres { 9187 } else { 9104 }
 }
 
-/// The exporter has no probe, because its failure must not take a member out of the Services.
+/// The exporter has no probe, because its failure must not take a member out of the Services. The agent listens on its port.
 fn exporter(database: &Database, metrics: &Metrics, current: &Value, progress: &Progress) -> Option<Value> {
     let login = progress.logins.iter().find(|login| login.account.spec.name == EXPORTER && !login.published.is_edited());
     let checksum = login.map(|login| fingerprint(&format!("{} {}", login.published.user, login.published.password)));
@@ -74,20 +74,22 @@ fn exporter(database: &Database, metrics: &Metrics, current: &Value, progress: &
         let reference = json!({ "name": format!("{}-exporter", name(database)), "key": key, "optional": true });
         json!({ "name": variable, "valueFrom": { "secretKeyRef": reference } })
     };
+    let port = exporter_port(database.spec.engine);
+    let listen = format!("--web.listen-address=127.0.0.1:{}", regent_core::pod_env::local_exporter_port(port));
     let (image, args, env) = match database.spec.engine {
         Engine::Postgres => {
             let address = json!({ "name": "DATA_SOURCE_URI", "value": "127.0.0.1:5432/postgres?sslmode=disable" });
             let env = json!([address, from_secret("DATA_SOURCE_USER", "user"), from_secret("DATA_SOURCE_PASS", "password")]);
-            ("docker.io/prometheuscommunity/postgres-exporter:v0.19.0", json!([]), env)
+            ("docker.io/prometheuscommunity/postgres-exporter:v0.19.0", json!([listen]), env)
         }
         Engine::Mysql | Engine::Mariadb => {
-            let args = json!(["--mysqld.address=127.0.0.1:3306", format!("--mysqld.username={EXPORTER}")]);
+            let args = json!(["--mysqld.address=127.0.0.1:3306", format!("--mysqld.username={EXPORTER}"), listen]);
             ("docker.io/prom/mysqld-exporter:v0.18.0", args, json!([from_secret("MYSQLD_EXPORTER_PASSWORD", "password")]))
         }
     };
     let container = json!({
         "name": "exporter", "image": metrics.image.as_deref().unwrap_or(image), "args": args, "env": env,
-        "ports": [{ "name": "exporter", "containerPort": exporter_port(database.spec.engine) }],
+        "ports": [{ "name": "exporter", "containerPort": port }],
         "resources": { "requests": { "cpu": "50m", "memory": "64Mi" }, "limits": { "cpu": "500m", "memory": "256Mi" } },
         "securityContext": {
             "runAsUser": 65534, "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
@@ -95,7 +97,8 @@ fn exporter(database: &Database, metrics: &Metrics, current: &Value, progress: &
         },
         "terminationMessagePolicy": "FallbackToLogsOnError",
     });
-    Some(json!({ "metadata": { "annotations": { EXPORTER_CHECKSUM: checksum } }, "spec": { "containers": [container] } }))
+    let annotations = json!({ EXPORTER_CHECKSUM: checksum, EXPORTER_PORT: port.to_string() });
+    Some(json!({ "metadata": { "annotations": annotations }, "spec": { "containers": [container] } }))
 }
 
 fn other_site(database: &Database, spec: &PlatformSpec, current: &Value, progress: &Progress) -> Option<Value> {

@@ -202,7 +202,12 @@ pub(super) struct Tls {
 
 /// The exporter of server metrics.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Metrics {
+    /// Who may read the metrics, as in a NetworkPolicy's `from`: namespaceSelector, podSelector or ipBlock. Default: nobody.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64), extend("items" = { "type": "object", "x-kubernetes-preserve-unknown-fields": true }))]
+    pub(super) allowed_scrapers: Vec<Value>,
     /// The exporter's image with its tag. Default: the tested release of the official image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[a-z0-9][-a-zA-Z0-9._/:@]*$"))]

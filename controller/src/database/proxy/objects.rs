@@ -38,7 +38,7 @@ pub(super) fn network_policy(database: &Database) -> Object {
     object(database, Kind::NetworkPolicy, &spec)
 }
 
-pub(super) fn service(database: &Database) -> Object {
+pub(in crate::database) fn service(database: &Database) -> Object {
     let port = |(name, port)| json!({ "name": name, "port": port, "targetPort": name, "protocol": "TCP" });
     let spec = json!({
         "selector": selector(database)["matchLabels"],
