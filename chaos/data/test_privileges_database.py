@@ -212,6 +212,13 @@ def test_the_agent_drops_the_login_of_a_killed_restore_only(shop):
     wait_for("the grant to end", lambda: shop.db.sql(may_create) == "f", 90, pause=1)
 
 
+@pytest.mark.engines("mysql", "mariadb")
+def test_a_renamed_database_keeps_a_view_that_calls_a_function(shop):
+    as_app(shop.db).sql("CREATE VIEW calling AS SELECT id, trip('definer view') FROM orders")
+    assert "Left out: view" not in shop.restore(f"--at={shop.archived()}", "--only=app", "--as=renamed")
+    assert as_app(shop.db).sql("SELECT count(*) FROM calling", "renamed") == "3"
+
+
 def test_switchover_and_reclone(shop):
     wait_in_sync(shop)
     former = shop.primary()

@@ -17,6 +17,7 @@ from workload import repeating
 
 NODES = str(ipaddress.ip_network(f"{os.environ['REGENT_S3_HOST']}/24", strict=False))
 VALUES = {"engine: postgres": f"engine: {ENGINE}", "shop postgres": f"shop {ENGINE}", "192.0.2.0/24": NODES}
+VALUES["10.0.0.0/8"] = str(ipaddress.ip_network(NODES).supernet(new_prefix=15))
 PARAMETER = "lock_timeout" if POSTGRES else "lock_wait_timeout"
 SHOP, STANDBY = Database(), Database(namespace=DR)
 USERS, ACCESS, PODS, SITES = (Page(f"kubernetes/{name}") for name in ("users", "access", "pods", "standby"))
@@ -117,7 +118,7 @@ def dump(file):
 
 def add_standby():
     """The standby reaches the active site through load balancer addresses, and is itself reached by its pods' names."""
-    SITES.paste("Sites in two Kubernetes clusters")
+    SITES.paste("Sites in two Kubernetes clusters", values=VALUES)
     SHOP.wait_until_ready()
     for index in range(3):
         # This stands in for a cloud's controller. kube-proxy then routes the address.

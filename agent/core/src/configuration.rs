@@ -80,10 +80,11 @@ pub fn is_secret(key: &str, value: &str) -> bool {
     }
 }
 
-/// [`is_secret`] for a database parameter.
+/// [`is_secret`] for a database parameter, unless it only names the file of a key.
 #[must_use]
 pub fn is_secret_parameter(name: &str, value: &str) -> bool {
-    is_secret(&format!("parameters.{name}"), value)
+    let names_file = canonical_name(name).ends_with("ssl_key") || value.starts_with("FILE:");
+    is_secret(&format!("parameters.{name}"), value) && !names_file
 }
 
 #[must_use]

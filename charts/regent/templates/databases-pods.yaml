@@ -104,8 +104,8 @@ spec:
       reason: Forbidden
     - expression: size(variables.restricted) == 0 || variables.free
       messageExpression: >-
-        'changing settings.' + variables.restricted[0] + ', which is misspelt or not known to grant nothing, requires permission to create pods in this namespace'
-      message: changing a parameter that is not known to grant nothing requires permission to create pods in this namespace
+        'changing settings.' + variables.restricted[0] + ', which is not on the allow list (or is misspelt), requires permission to create pods in this namespace'
+      message: changing a parameter that is not on the allow list requires permission to create pods in this namespace
       reason: Forbidden
     - expression: >-
         variables.scrapers == (oldObject == null ? [] : oldObject.spec.?metrics.?allowedScrapers.orValue([])) ||

@@ -197,18 +197,18 @@ done
 allowed "an editor sets scheduling fields" asks regent-edit \
   '"pod":{"spec":{"nodeSelector":{"disk":"fast"},"tolerations":[{"operator":"Exists"}]},"metadata":{"annotations":{"regent.dev/settings":"{}"}}}'
 for own in archive_command SSL-Passphrase-Command archive_library dynamic_library_path loose_plugin_dir ' plugin_dir' wsrep_notify_cmd; do
-  refused "an editor may not set $own" "not known to grant nothing" asks regent-edit "\"settings\":{\"$own\":\"/tmp/x\"}"
+  refused "an editor may not set $own" "not on the allow list" asks regent-edit "\"settings\":{\"$own\":\"/tmp/x\"}"
 done
 refused "nor load a library from a file" "settings.shared_preload_libraries" asks regent-edit '"settings":{"shared_preload_libraries":"/tmp/x"}'
 for own in '"log_filename":"postgresql.auto.conf"' '"log_directory":"."' '"general-log-file":"/tmp/x"' '"Loose-Init-Conn":"DROP TABLE t"'; do
-  refused "an editor may not set $own" "not known to grant nothing" asks regent-edit "\"settings\":{$own}"
+  refused "an editor may not set $own" "not on the allow list" asks regent-edit "\"settings\":{$own}"
   allowed "an administrator may set it" asks admin "\"settings\":{$own}"
 done
 # sets ENGINE SETTINGS
 sets() { as regent-edit POST "$kinds/databases?$dry" "$(thing regent.dev/v1alpha1 Database more ",\"spec\":{\"engine\":\"$1\",\"settings\":{$2}}")"; }
 for own in 'mysql "mandatory_roles":"app_owner"' 'mysql "Loose-activate-all-roles-on-login":"ON"' 'mysql "mandatory_r":"app_owner"' \
   'mariadb "skip_log_bin_trust_function_creators":"OFF"' 'mariadb "plugin_load_add":"handlersocket"' 'postgres "plperl.on_init":"1"'; do
-  refused "an editor may not set $own" "not known to grant nothing" sets "${own%% *}" "${own#* }"
+  refused "an editor may not set $own" "not on the allow list" sets "${own%% *}" "${own#* }"
 done
 allowed "an editor sets fractions, lists and character sets" sets mysql \
   '"long_query_time":"0.5","tls_version":"TLSv1.2,TLSv1.3","init_connect":"SET NAMES utf8mb4","skip-name-resolve":"ON","loose_skip_local_infile":""'

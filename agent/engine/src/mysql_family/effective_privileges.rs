@@ -73,7 +73,7 @@ fn unusual_in(grant: &str) -> Option<String> {
     let (privileges, object) = (granted[..on].concat(), &granted[on + 1..]);
     let mut names = privileges.split(',').map(str::trim);
     let is_ordinary = match object.iter().position(|token| *token == ".").map(|dot| &object[..dot]) {
-        Some([.., "*"]) => names.all(|name| GLOBAL.contains(&name)),
+        Some([.., "*"]) => return names.find(|name| !GLOBAL.contains(name)).map(|name| format!("{name} ON *.*")),
         Some([.., database]) => {
             let pattern = tokens::unquoted(database).to_lowercase();
             let covers = |names: [&str; 2]| names.iter().any(|name| is_like(pattern.as_bytes(), name.as_bytes()));
@@ -109,7 +109,7 @@ mod tests {
             "`reader`@`%`",
         ];
         let unusual = [
-            "PROCESS,ROLE_ADMIN ON *.*",
+            "ROLE_ADMIN ON *.*",
             "SELECT ON *.*",
             "INSERT ON `m_s%`.*",
             "UPDATE (`Priv`) ON `mysql`.`global_priv`",

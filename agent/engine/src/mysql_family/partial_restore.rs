@@ -252,17 +252,19 @@ async fn finish_restore(
     primary: &mut Primary,
     is_new_database: bool,
 ) -> Result<(), EngineError> {
-    create_programs(plan, sink, primary).await?;
-    if !plan.is_renamed() {
-        return Ok(());
+    // A view comes last, because its definer must be allowed to call its functions.
+    let views = plan.programs.extract_if(.., |program| program.kind == ProgramKind::View).collect();
+    let others = create_programs(plan, sink, primary).await;
+    if plan.is_renamed() && others.is_ok() {
+        for table in &plan.tables {
+            primary.copy_read_grants(table, &plan.target_database).await?;
+        }
+        if is_new_database {
+            primary.copy_grants(&plan.part.database, &plan.target_database).await?;
+        }
     }
-    for table in &plan.tables {
-        primary.copy_read_grants(table, &plan.target_database).await?;
-    }
-    if is_new_database {
-        primary.copy_grants(&plan.part.database, &plan.target_database).await?;
-    }
-    Ok(())
+    plan.programs = views;
+    others.and(create_programs(plan, sink, primary).await)
 }
 
 async fn create_programs(plan: &mut Plan, sink: &mut Sink<'_>, primary: &mut Primary) -> Result<(), EngineError> {

@@ -5,7 +5,7 @@ use std::path::Path;
 use regent_core::configuration::is_secret_parameter;
 use regent_supervisor::protocol::{FileContent, Start};
 
-const FILE: &str = "regent-secrets.cnf";
+const FILE: &str = "regent-private.cnf";
 const NO_DEFAULTS: &str = "--no-defaults";
 
 fn secret_in(argument: &str) -> Option<(&str, &str)> {

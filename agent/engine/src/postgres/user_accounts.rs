@@ -212,12 +212,12 @@ fn unusual_privileges_sql(first: &str) -> String {
     format!(
         "WITH held AS (SELECT DISTINCT p.* FROM pg_roles r JOIN pg_roles p ON pg_has_role(r.oid, p.oid, 'MEMBER') \
              WHERE r.rolname IN ({}, {})) \
-         SELECT 'role ' || rolname AS privilege FROM held WHERE rolsuper OR rolcreaterole OR rolreplication \
+         SELECT 'role ' || rolname AS privilege, rolname ~ '^(pg_|regent)' AS is_implied FROM held WHERE rolsuper OR rolcreaterole OR rolreplication \
              OR rolname ~ '^(pg_|regent)' AND rolname <> ALL ('{{{ORDINARY_ROLES}}}') \
-         UNION ALL SELECT 'a grant on an entry of ' || classid::regclass FROM pg_shdepend JOIN held ON refobjid = held.oid \
+         UNION ALL SELECT 'a grant on an entry of ' || classid::regclass, true FROM pg_shdepend JOIN held ON refobjid = held.oid \
              WHERE classid::regclass::text IN ('pg_parameter_acl', 'pg_foreign_data_wrapper') \
              OR objid < 16384 AND classid::regclass::text IN ('pg_proc', 'pg_class', 'pg_language') AND rolname !~ '^pg_' \
-             OR classid = 'pg_namespace'::regclass AND objid = 'pg_catalog'::regnamespace LIMIT 1",
+             OR classid = 'pg_namespace'::regclass AND objid = 'pg_catalog'::regnamespace ORDER BY is_implied LIMIT 1",
         literal(first),
         literal(&format!("{first}{SECOND_ROLE_SUFFIX}"))
     )

@@ -212,7 +212,7 @@ fn require_server_check(
 }
 
 fn refusal(key: &str) -> ActError {
-    let why = if section(key) == "parameters" { ", which is misspelt or not known to grant nothing," } else { "" };
+    let why = if section(key) == "parameters" { ", which is not on the allow list (or is misspelt)," } else { "" };
     host_access_error(&format!("changing {key}{why}"))
 }
 

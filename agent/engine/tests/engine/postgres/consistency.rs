@@ -81,7 +81,8 @@ async fn consistency_check_finds_a_corrupt_byte_without_false_alarms() {
     assert_eq!(differing, ["app.public.ids"], "the block's checksum is wrong");
 
     // Simulate corruption that page checksums do not detect.
-    let ignore_checksums = "ALTER ROLE regent_check SET ignore_checksum_failure = on";
+    let ignore_checksums = "DO $$ BEGIN EXECUTE format('ALTER ROLE regent_check_%s_rls SET ignore_checksum_failure = on', \
+        'app'::regrole::oid); END $$";
     sqlx::raw_sql(ignore_checksums).execute(&mut admin).await.expect("a setting");
     until("a standby that reads the block", async || {
         on_replica.disconnect();
