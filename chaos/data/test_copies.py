@@ -41,10 +41,12 @@ def test_a_copy_does_not_touch_or_name_the_original(cluster):
     with db.creating_functions():
         db.sql("CREATE TRIGGER g.bad BEFORE INSERT ON g.t FOR EACH ROW SET NEW.x = 0")
     at = f"--at={cluster.archived()}"
-    db.sql("DROP TRIGGER g.bad; CREATE DATABASE other")
+    with db.creating_functions():
+        db.sql("DROP TRIGGER g.bad; CREATE DATABASE other")
     assert "Left out: procedure g.purge_all" in cluster.restore(at, "--only=g")
     cluster.restore(at, "--only=g.t", "--into-file", WORK / "t.sql")
-    db.sql((WORK / "t.sql").read_text(), "other")
+    with db.creating_functions():
+        db.sql((WORK / "t.sql").read_text(), "other")
     stored = [db.sql("INSERT INTO t VALUES (1, 42); SELECT x FROM t", name) for name in ("g", "g_restored", "other")]
     assert stored == ["42", "42", "0"]
 

@@ -64,7 +64,8 @@ def test_a_dropped_database(scene, db):
 def test_a_database_into_a_file(scene, db):
     scene.only("gen", "--into-file", WORK / "gen.sql")
     db.sql("DROP DATABASE gen" + "; CREATE DATABASE gen COLLATE utf8mb4_unicode_520_ci" * (not POSTGRES))
-    db.sql((WORK / "gen.sql").read_bytes().decode(), "app" if POSTGRES else "gen")
+    with db.creating_functions():
+        db.sql((WORK / "gen.sql").read_bytes().decode(), "app" if POSTGRES else "gen")
 
 
 @pytest.mark.engines("postgres")

@@ -113,6 +113,8 @@ def test_the_applier_runs_nothing_of_an_application_by_default():
         )
         assert_none_fired(cluster)
         if ENGINE == "mariadb":
+            (cluster.home / "file.yaml").write_text("parameters: { long_query_time: 3 }")
+            cluster.ctl("config", "apply", str(cluster.home / "file.yaml"))
             opt_out, warning = ("config", "set", "parameters.log_bin_trust_function_creators=ON"), "CREATE ROUTINE"
             assert warning not in doctor(cluster) and "HostAccessNeeded" in error_of(lambda: cluster.ctl(*opt_out))
             cluster.ctl(*opt_out, f"--admin-password-file={SECRET}")

@@ -82,13 +82,8 @@ pub fn is_custom_parameter(engine: EngineKind, name: &str) -> bool {
     AllowList::of(engine).is_custom(name)
 }
 
-/// Like [`needs_host_proof`], for a caller that does not know the engine.
-pub fn needs_host_access(key: &str, value: Option<&str>) -> bool {
-    [EngineKind::Postgres, EngineKind::Mysql, EngineKind::Mariadb].into_iter().all(|engine| needs_host_proof(engine, key, value))
-}
-
 /// Whether the change could grant a privilege, or lead to commands or files on a host. `None` removes the key.
-pub fn needs_host_proof(engine: EngineKind, key: &str, value: Option<&str>) -> bool {
+pub fn needs_host_access(engine: EngineKind, key: &str, value: Option<&str>) -> bool {
     match key.split_once('.').unwrap_or((key, "")) {
         ("parameters", name) => !AllowList::of(engine).allows(name, value.unwrap_or_default()),
         // A superuser can run commands, so no rule may admit one without the database's own authentication.
@@ -114,7 +109,7 @@ mod tests {
 
     fn needs_host(assignment: &str) -> bool {
         let (key, value) = assignment.split_once('=').unwrap();
-        needs_host_proof(EngineKind::Postgres, &canonical_key(key), Some(value))
+        needs_host_access(EngineKind::Postgres, &canonical_key(key), Some(value))
     }
 
     #[test]

@@ -46,7 +46,7 @@ async fn answer(mut client: TcpStream, slot: &Slot, exporter_port: u16) -> anyho
     let request = lines.next_line().await?.context("no request")?;
     while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
     slot.set_active();
-    if !request.starts_with("GET /metrics HTTP/") {
+    if request.split(' ').take(2).ne(["GET", "/metrics"]) {
         return Ok(client.write_all(b"HTTP/1.0 404 Not Found\r\n\r\nOnly /metrics is served, without parameters.\n").await?);
     }
     let Ok(mut exporter) = TcpStream::connect((Ipv4Addr::LOCALHOST, exporter_port)).await else {

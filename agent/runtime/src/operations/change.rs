@@ -52,6 +52,8 @@ fn plan(
         let is_below = |key: &str| key.starts_with(&format!("{prefix}.")) && !prefix.starts_with("tokens.");
         patch.extend(current.values.keys().filter(|key| **key == prefix || is_below(key)).map(|key| (key.clone(), None)));
     }
+    let default = super::defaults::untouched(current).filter(|key| engine == EngineKind::Mariadb && !request.unset.contains(key));
+    patch.retain(|key, _| Some(key) != default.as_ref());
     let mut errors = Vec::new();
     for (key, value) in &request.set {
         let key = policy::canonical_key(key);
@@ -126,7 +128,7 @@ pub(super) async fn run(
     }
     // This precedes the validation, which already loads libraries and writes to the repository.
     if let Some(change) =
-        changes.iter().find(|change| !has_host_access && policy::needs_host_proof(engine, &change.key, change.new.as_deref()))
+        changes.iter().find(|change| !has_host_access && policy::needs_host_access(engine, &change.key, change.new.as_deref()))
     {
         return Err(refusal(&change.key));
     }
