@@ -33,7 +33,7 @@ use upstream::{Kind, Upstream};
 
 use crate::database::connection::{Account, ROTATION_REQUEST};
 use crate::database::platform::promotion::PROMOTE;
-use crate::database::restore::{RESTORE, annotation_value};
+use crate::database::restore::{RESTORE, annotation_value, keeps_its_slashes};
 use crate::database::switchover::SWITCHOVER;
 use crate::database::upgrade::UPGRADE;
 use crate::http::{Reply, Service, reply};
@@ -315,7 +315,7 @@ impl Caller {
         let is_allowed = |byte: u8| {
             byte.is_ascii_alphanumeric() || b" .:+-".contains(&byte) || annotation == RESTORE && b"/_@".contains(&byte)
         };
-        if body.len() != 1 || to.is_empty() || to.len() > 100 || !to.bytes().all(is_allowed) {
+        if body.len() != 1 || to.is_empty() || to.len() > 100 || !to.bytes().all(is_allowed) || !keeps_its_slashes(to) {
             let detail = "the body must have only the field `to`, without invalid characters";
             return Err(Problem::new(StatusCode::BAD_REQUEST, detail, "send {\"to\": …}"));
         }

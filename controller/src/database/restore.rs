@@ -186,6 +186,15 @@ pub(crate) fn annotation_value(target: &str, id: &str) -> String {
     if parse_target(&value) == parse_target(target) { value } else { format!("{target}/id-{id}") }
 }
 
+/// Whether all slashes belong to the target, as in an LSN or a time zone, so that none is taken for the start of a suffix.
+pub(crate) fn keeps_its_slashes(target: &str) -> bool {
+    let kept = match parse_target(target) {
+        Some(RestoreAction::Before(text) | RestoreAction::At(text)) => text,
+        _ => String::new(),
+    };
+    kept.matches('/').count() == target.matches('/').count()
+}
+
 fn parse_target(request: &str) -> Option<RestoreAction> {
     let mut parts = request.split('/');
     let text = parts.next().unwrap_or_default().trim();

@@ -127,7 +127,7 @@ async fn only_authorized_callers_can_manage_databases_over_http() {
     assert!(status == 202 && reply["asked"].as_str().is_some_and(|value| value.starts_with("2026-11-21T10:00:00Z/")), "{reply}");
     let (status, reply) = user.call("POST", &format!("{item}/restore-in-place"), json!({ "to": "done" })).await;
     assert!(status == 202 && reply["requested"].as_str().is_some_and(|value| value.starts_with("done/")), "{reply}");
-    for wrong in [json!({}), json!({ "to": "x/y" }), json!({ "to": "latest", "at": "now" })] {
+    for wrong in [json!({}), json!({ "to": "a/b" }), json!({ "to": "before 705/2" }), json!({ "to": "latest", "at": "now" })] {
         assert_eq!(user.call("POST", &format!("{item}/bring-back"), &wrong).await.0, 400, "{wrong}");
     }
     assert_eq!(user.call("POST", &format!("{item}/backups"), json!({ "name": "now" })).await.0, 201);
