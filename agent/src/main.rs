@@ -310,8 +310,10 @@ impl Command {
 
 fn grouped_command() -> clap::Command {
     let command = Cli::command();
-    let about = |name: &str| Some(command.find_subcommand(name)?.get_about()?.to_string());
-    let template = regent_sys::help::grouped_template(&GROUPS, about);
+    let template = regent_sys::help::grouped_template(&GROUPS, |name| {
+        let found = command.find_subcommand(name)?;
+        Some((found.get_about()?.to_string(), found.get_visible_aliases().collect()))
+    });
     command.help_template(template)
 }
 

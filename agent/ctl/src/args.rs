@@ -36,8 +36,10 @@ const GROUPS: [(&str, &str); 7] = [
 
 /// Lists the subcommands by task in the help of `command`.
 pub(crate) fn grouped(command: clap::Command) -> clap::Command {
-    let about = |name: &str| Some(command.find_subcommand(name)?.get_about()?.to_string());
-    let template = regent_sys::help::grouped_template(&GROUPS, about);
+    let template = regent_sys::help::grouped_template(&GROUPS, |name| {
+        let found = command.find_subcommand(name)?;
+        Some((found.get_about()?.to_string(), found.get_visible_aliases().collect()))
+    });
     command.help_template(template)
 }
 
