@@ -20,6 +20,7 @@ HOOK = "http://10.0.0.254:9/hunter2"
 RUNBOOK = Page("backup/disaster-recovery")
 EXAMPLE_TARGET = "0/0301A2F8"
 EXAMPLE_CHANGE = "2026-11-21T10:00:02.114Z  0/0301A2F8      5000  UPDATE app.public.orders"
+RESTRICTED = "jit_dump_bitcode=off" if IS_POSTGRES else "slow_query_log_file=slow.log"
 before = {}
 
 
@@ -101,6 +102,7 @@ def test_production():
     run("db1", f"regentctl config set notifications.chat.format=slack notifications.chat.url={HOOK}")
     before["token"] = run("db1", "regentctl token create on-call --role admin --cluster 2>/dev/null")
     run("db1", "regentctl config set failover.max_lag=77")
+    run("db1", f"regentctl config set parameters.{RESTRICTED}")
     as_application("db1", "INSERT INTO orders VALUES (2, 'it''s in the archive')")
 
 
@@ -179,7 +181,26 @@ def test_bad_input_changes_nothing():
     refused(f"--copy shop {SOURCE} --key backup.key --at '2026-11-21 10:59'", "time zone")
     refused(f"--copy shop {SOURCE} --key backup.key --at '2020-01-01 00:00 UTC'", "do not cover")
     run("db1", "(for _ in $(seq 20); do sleep 1; regentctl sql -c 'UPDATE pulse SET n = n + 1' -- app; done) >/dev/null 2>&1 &")
-    refused(f"--replace shop {SOURCE} --key backup.key", "still running")
+    refused(f"--replace shop {SOURCE} --key backup.key", "still running and archiving")
+
+
+def test_cluster_whose_archiver_is_down_is_not_replaced():
+    for host in HOSTS[:2]:
+        run(host, "systemctl stop regent-archive")
+    refused(f"--replace shop {SOURCE} --key backup.key", "still running at 10.0.0.1:")
+    for host in HOSTS[:2]:
+        run(host, "systemctl start regent-archive")
+
+
+def test_grants_in_an_unsigned_configuration_need_a_choice():
+    dry_run = f"regent init --cache-mb 128 --dry-run --copy shop {SOURCE} --key backup.key"
+    name = RESTRICTED.partition("=")[0]
+    run("db1", "umask 077; grep -o 'age1.*' backup.key >public.key")
+    run("db1", "regentctl config set --from-file backup.key=public.key")
+    run("db3", f"! {dry_run}", f"…--unsigned keep…parameters.{name}…", poll=True)
+    run("db3", f"{dry_run} --unsigned skip", f"…Not restored: parameters.{name}…")
+    run("db1", "regentctl config set --from-file backup.key=backup.key")
+    run("db3", dry_run, poll=True)
 
 
 def test_copy():

@@ -13,6 +13,7 @@ const ZSTD_LEVEL: i32 = 1;
 /// The limit for a decompressed object in bytes, so that a damaged one cannot exhaust memory.
 const MAX_OBJECT_BYTES: u64 = 256 << 20;
 
+const SIGNING_CONTEXT: &str = "Regent backup repository signature, version 1";
 const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 
 /// An `age` key file, as `age-keygen` writes it. With only the public key, backups can be written but not read.
@@ -20,6 +21,8 @@ pub struct Key {
     pub(crate) public_keys: BTreeSet<String>,
     recipients: Vec<Box<dyn age::Recipient + Send + Sync>>,
     identities: Vec<Box<dyn age::Identity + Send + Sync>>,
+    /// One for each secret key.
+    signing_keys: Vec<[u8; 32]>,
 }
 
 impl Key {
@@ -30,7 +33,8 @@ impl Key {
     /// The file is unreadable, is world-readable, or holds no key.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let text = crate::repository::read_secret(path)?;
-        let mut key = Self { public_keys: BTreeSet::new(), recipients: Vec::new(), identities: Vec::new() };
+        let mut key =
+            Self { public_keys: BTreeSet::new(), recipients: Vec::new(), identities: Vec::new(), signing_keys: Vec::new() };
         let invalid = |reason: &str| {
             Error::Invalid(
                 Reason::BackupKeyInvalid.tag(format!("{}: {reason}: create a key with `age-keygen -o FILE`", path.display())),
@@ -53,16 +57,27 @@ impl Key {
     fn add_line(&mut self, line: &str) -> Option<()> {
         if let Ok(identity) = line.parse::<age::pq::Identity>() {
             self.add_recipient(identity.to_public());
-            self.identities.push(Box::new(identity));
+            self.add_identity(identity, line);
         } else if let Ok(identity) = line.parse::<age::x25519::Identity>() {
             self.add_recipient(identity.to_public());
-            self.identities.push(Box::new(identity));
+            self.add_identity(identity, line);
         } else if let Ok(public) = line.parse::<age::pq::Recipient>() {
             self.add_recipient(public);
         } else {
             self.add_recipient(line.parse::<age::x25519::Recipient>().ok()?);
         }
         Some(())
+    }
+
+    fn add_identity(&mut self, identity: impl age::Identity + Send + Sync + 'static, text: &str) {
+        self.identities.push(Box::new(identity));
+        self.signing_keys.push(blake3::derive_key(SIGNING_CONTEXT, text.to_ascii_uppercase().as_bytes()));
+    }
+
+    /// A message authentication code for each secret key. Encryption proves no authorship, because the public key suffices for it.
+    #[must_use]
+    pub fn sign(&self, bytes: &[u8]) -> BTreeSet<String> {
+        self.signing_keys.iter().map(|key| blake3::keyed_hash(key, bytes).to_string()).collect()
     }
 
     fn add_recipient(&mut self, recipient: impl age::Recipient + ToString + Send + Sync + 'static) {

@@ -70,8 +70,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     crate::block_on(async {
         let lock = host::lock()?;
         let plan = match apply::setup_state()? {
-            SetupState::Fresh => Some(plan(args)?),
-            SetupState::Interrupted(plan) => Some(args.rebuild.resume(plan)?),
+            SetupState::Fresh => Some(plan(args).await?),
+            SetupState::Interrupted(plan) => Some(args.rebuild.resume(plan).await?),
             SetupState::Configured => None,
         };
         let config =
@@ -104,8 +104,8 @@ enum Origin {
 }
 
 /// Returns the server to run, the data, and the empty instances to disable.
-fn inspect(args: &Args) -> anyhow::Result<(Server, Origin, Vec<Instance>)> {
-    let (installed, backup) = (server::installed(args.options.server.as_deref())?, args.rebuild.inspect()?);
+async fn inspect(args: &Args) -> anyhow::Result<(Server, Origin, Vec<Instance>)> {
+    let (installed, backup) = (server::installed(args.options.server.as_deref())?, args.rebuild.inspect().await?);
     let engine = backup.as_ref().map(|(source, _)| source.engine).or(args.engine);
     let engine = engine.map_or_else(|| server::only_engine(&installed), Ok)?;
     let mut instances = instance::find(engine)?;
@@ -128,10 +128,10 @@ fn inspect(args: &Args) -> anyhow::Result<(Server, Origin, Vec<Instance>)> {
 }
 
 /// Inspects the host and runs all checks.
-fn plan(args: &Args) -> anyhow::Result<Plan> {
+async fn plan(args: &Args) -> anyhow::Result<Plan> {
     let name = args.rebuild.cluster_name(args.cluster.as_deref())?;
     let address = args.options.address.map_or_else(host::address, Ok)?;
-    let (server, origin, instances) = inspect(args)?;
+    let (server, origin, instances) = inspect(args).await?;
     let cache_mb = plan::cache_mb(server.engine, host::memory_mb(), args.options.cache_mb)?;
     let (logins, files) = logins_and_files(&origin, &server, cache_mb);
     let (adopt, rebuild) = match origin {

@@ -94,10 +94,7 @@ impl<'a> Client<'a> {
     pub(crate) async fn open(address: &'a str, token: &'a Token) -> anyhow::Result<Self> {
         let stream = connect(address, token).await?;
         let local = stream.local_addr()?.ip();
-        let accept_any = Arc::new(SignedBy::insecure(&rustls::crypto::ring::default_provider()));
-        let unverified = ClientConfig::builder().dangerous().with_custom_certificate_verifier(accept_any).with_no_client_auth();
-        let tls = (Arc::new(unverified).into(), PeerName::dns(SERVICE_ID).try_into()?);
-        let hello: Hello = exchange(stream, tls, &Request::Hello).await?;
+        let hello: Hello = exchange(stream, unverified_tls()?, &Request::Hello).await?;
         let Some(ca) = regent_certs::parse_cas(&hello.ca)?.into_iter().find(|ca| token::sha256(&ca.certificate) == token.pin)
         else {
             bail!(Reason::AccessDenied.tag(format!("the CA of {address} does not match the join token: {RENEW_HINT}")));
@@ -118,6 +115,12 @@ impl<'a> Client<'a> {
 pub(crate) fn verified_tls(roots: Arc<RootCertStore>, id: MemberId) -> anyhow::Result<Tls> {
     let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     Ok((Arc::new(config).into(), PeerName::dns(id).try_into()?))
+}
+
+pub(crate) fn unverified_tls() -> anyhow::Result<Tls> {
+    let accept_any = Arc::new(SignedBy::insecure(&rustls::crypto::ring::default_provider()));
+    let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(accept_any).with_no_client_auth();
+    Ok((Arc::new(config).into(), PeerName::dns(SERVICE_ID).try_into()?))
 }
 
 async fn connect(address: &str, token: &Token) -> anyhow::Result<TcpStream> {

@@ -1,6 +1,7 @@
 //! `regent init --replace` and `--copy`: creates a cluster from a backup repository.
 
 mod inheritance;
+mod survivors;
 
 use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader, Seek as _};
@@ -9,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
 pub(crate) use inheritance::Inheritance;
-use inheritance::Purpose;
+use inheritance::{Purpose, Unsigned};
 use regent_core::Reason;
 use regent_core::configuration::{Configuration, is_secret, secret_reference};
 use regent_node::config::Config;
@@ -50,6 +51,9 @@ pub(crate) struct RebuildOptions {
     /// Restore from this backup history. A refusal lists the IDs if there is a choice.
     #[arg(long, value_name = "ID", requires = "store")]
     backup_history: Option<String>,
+    /// Keep or skip the tokens, restricted parameters and the like in a stored configuration that the secret key has not signed.
+    #[arg(long, value_name = "CHOICE", requires = "store")]
+    unsigned: Option<Unsigned>,
 }
 
 impl RebuildOptions {
@@ -98,7 +102,7 @@ impl RebuildOptions {
     }
 
     /// Reads the repository. `None` if no backup is to be restored.
-    pub(crate) fn inspect(&self) -> anyhow::Result<Option<(BackupSource, Inheritance)>> {
+    pub(crate) async fn inspect(&self) -> anyhow::Result<Option<(BackupSource, Inheritance)>> {
         let Some(store) = self.store.clone() else { return Ok(None) };
         let read = |file: &Option<PathBuf>| file.as_ref().map(apply::read).transpose();
         let purpose = match self.replace {
@@ -112,14 +116,17 @@ impl RebuildOptions {
         execute(command.stdout(output.try_clone()?)).context("nothing was changed")?;
         output.rewind()?;
         let source: BackupSource = serde_json::from_reader(BufReader::new(output))?;
-        let mut inheritance =
-            Inheritance::of(&source, purpose).map_err(|error| anyhow::anyhow!(Reason::ConfigInvalid.tag(error)))?;
+        if let (Some(cluster), Some(saved)) = (&self.replace, &source.configuration) {
+            survivors::require_none(cluster, &saved.peers).await.context("nothing was changed")?;
+        }
+        let mut inheritance = Inheritance::of(&source, purpose, self.unsigned)
+            .map_err(|error| anyhow::anyhow!(Reason::ConfigInvalid.tag(error)))?;
         (inheritance.is_latest, inheritance.selection) = (self.is_latest(), self.selection());
         Ok(Some((source, inheritance)))
     }
 
     /// Adapts the plan of an interrupted command to this one. The recovery target may change until the data are restored.
-    pub(crate) fn resume(&self, mut plan: Plan) -> anyhow::Result<Plan> {
+    pub(crate) async fn resume(&self, mut plan: Plan) -> anyhow::Result<Plan> {
         let is_restored = is_restored(&config_text::parse(&plan.config)?);
         let Some(inheritance) = &mut plan.rebuild else {
             let message = "another `regent init` was interrupted here: repeat that";
@@ -133,7 +140,7 @@ impl RebuildOptions {
         } else {
             // The source may have come back meanwhile.
             let message = "a restore was interrupted here: repeat its command, with --store";
-            let (_, now) = self.inspect()?.with_context(|| Reason::InvalidRequest.tag(message))?;
+            let (_, now) = self.inspect().await?.with_context(|| Reason::InvalidRequest.tag(message))?;
             (inheritance.is_latest, inheritance.selection) = (now.is_latest, now.selection);
         }
         Ok(plan)

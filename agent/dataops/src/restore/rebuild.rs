@@ -80,7 +80,7 @@ async fn newest_configuration(
         }
     }
     let key = settings.key_file.as_deref().map(Key::read).transpose()?;
-    newest.map(|(_, stored)| SavedConfiguration::open(&stored, key.as_ref())).transpose()
+    newest.map(|(_, stored)| SavedConfiguration::open(&stored, name, key.as_ref())).transpose()
 }
 
 fn interval_s(configuration: Option<&SavedConfiguration>) -> Option<u64> {

@@ -1,6 +1,7 @@
 //! The configuration that is stored with the backups, from which `regent init` rebuilds a cluster.
 //!
 //! The agent encrypts the secrets itself, because the archiver may have only the public key, and must then not learn them.
+//! With the secret key it also signs, because whoever can write to the repository could otherwise add a token or a public key.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -38,8 +39,15 @@ pub struct SavedConfiguration {
     pub recipients: BTreeSet<String>,
     /// Whether the members could decrypt their backups.
     pub has_secret_key: bool,
+    /// The members' peer addresses.
+    pub peers: BTreeSet<String>,
     /// The encrypted secrets of `values`, in hexadecimal.
     sealed: String,
+    signatures: BTreeSet<String>,
+    /// Whether the reader's secret key has signed it. [`Self::open`] sets this and the next field, whatever is stored.
+    pub is_signed: bool,
+    /// The public keys of the reader's key file.
+    pub readers_keys: BTreeSet<String>,
 }
 
 /// What `regent init` must know about the backups that it restores.
@@ -64,23 +72,23 @@ impl BackupSource {
 
 impl SavedConfiguration {
     /// `cluster` has the cluster configuration and the settings. Blocking I/O.
-    pub fn collect(host_files: &Config, cluster: &Values) -> anyhow::Result<Self> {
+    pub fn collect(host_files: &Config, cluster: &Values, peers: BTreeSet<String>) -> anyhow::Result<Self> {
         let mut values = Values::new();
         for (key, value) in cluster.iter().filter(|(key, _)| !REPOSITORY_KEYS.contains(&key.as_str())) {
             values.insert(key.clone(), configuration::reveal(&host_files.directory, value).with_context(|| key.clone())?);
         }
         values.extend(host_values(host_files).into_iter().map(|(key, value)| (format!("{HOST}{key}"), value)));
-        Ok(Self { values, ..Self::default() })
+        Ok(Self { values, peers, ..Self::default() })
     }
 
     /// `config` includes the cluster configuration. Blocking I/O.
     pub fn give_to_archiver(&self, config: &Config) -> anyhow::Result<()> {
         // The agent's user need not be able to read a key that a host's file names. The secrets are then left out.
         let key = config.backup.as_ref().and_then(|backup| Key::read(backup.key_file.as_ref()?).ok());
-        Ok(configuration::write_json(&config.exchange().join(FILE), &self.sealed(key.as_ref())?)?)
+        Ok(configuration::write_json(&config.exchange().join(FILE), &self.sealed(&config.cluster, key.as_ref())?)?)
     }
 
-    fn sealed(&self, key: Option<&Key>) -> anyhow::Result<Self> {
+    fn sealed(&self, cluster: &str, key: Option<&Key>) -> anyhow::Result<Self> {
         let (mut values, mut secrets) = (self.values.clone(), Values::new());
         for (name, value) in &mut values {
             let plain_name = name.strip_prefix(HOST).unwrap_or(name);
@@ -88,14 +96,25 @@ impl SavedConfiguration {
                 secrets.insert(name.clone(), std::mem::replace(value, MASK.to_owned()));
             }
         }
-        let Some(key) = key else { return Ok(Self { values, ..Self::default() }) };
-        let sealed = hex::encode(key.encrypt(&serde_json::to_vec(&secrets)?)?);
-        Ok(Self { values, recipients: key.public_keys().clone(), has_secret_key: key.can_decrypt(), sealed })
+        let mut stored = Self { values, peers: self.peers.clone(), ..Self::default() };
+        if let Some(key) = key {
+            stored.sealed = hex::encode(key.encrypt(&serde_json::to_vec(&secrets)?)?);
+            (stored.recipients, stored.has_secret_key) = (key.public_keys().clone(), key.can_decrypt());
+            stored.signatures = stored.sign(cluster, key);
+        }
+        Ok(stored)
+    }
+
+    /// The name is signed too, because clusters may share a key.
+    fn sign(&self, cluster: &str, key: &Key) -> BTreeSet<String> {
+        key.sign(json!([cluster, self.values, self.recipients, self.has_secret_key, self.sealed]).to_string().as_bytes())
     }
 
     /// Reads what the archiver has stored, with the secrets if `key` decrypts them.
-    pub fn open(stored: &[u8], key: Option<&Key>) -> anyhow::Result<Self> {
+    pub fn open(stored: &[u8], cluster: &str, key: Option<&Key>) -> anyhow::Result<Self> {
         let mut saved: Self = serde_json::from_slice(stored)?;
+        saved.is_signed = key.is_some_and(|key| !saved.sign(cluster, key).is_disjoint(&saved.signatures));
+        saved.readers_keys = key.map(|key| key.public_keys().clone()).unwrap_or_default();
         let sealed = hex::decode(std::mem::take(&mut saved.sealed))?;
         if let Some(Ok(secrets)) = key.filter(|_| !sealed.is_empty()).map(|key| key.decrypt(&sealed)) {
             saved.values.extend(serde_json::from_slice::<Values>(&secrets)?);
@@ -157,8 +176,29 @@ mod tests {
             [("notifications.chat.url", "hunter2"), ("host.application.password", "hunter2"), ("parameters.work_mem", "8MB")];
         let values = values.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         let stored =
-            serde_json::to_vec(&SavedConfiguration { values, ..SavedConfiguration::default() }.sealed(None).unwrap()).unwrap();
+            serde_json::to_vec(&SavedConfiguration { values, ..SavedConfiguration::default() }.sealed("shop", None).unwrap())
+                .unwrap();
         assert!(!String::from_utf8_lossy(&stored).contains("hunter2"));
-        assert_eq!(Vec::from_iter(SavedConfiguration::open(&stored, None).unwrap().values.into_values()), [MASK, MASK, "8MB"]);
+        assert_eq!(
+            Vec::from_iter(SavedConfiguration::open(&stored, "shop", None).unwrap().values.into_values()),
+            [MASK, MASK, "8MB"]
+        );
+    }
+
+    #[test]
+    fn only_the_unchanged_configuration_of_the_same_cluster_counts_as_signed() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX").unwrap();
+        let key = Key::read(file.path()).unwrap();
+        let is_signed = |cluster: &str, field: &str, value: Value| {
+            let mut stored = json!(SavedConfiguration::default().sealed("shop", Some(&key)).unwrap());
+            (stored["is_signed"], stored[field]) = (json!(true), value);
+            SavedConfiguration::open(stored.to_string().as_bytes(), cluster, Some(&key)).unwrap().is_signed
+        };
+        assert!(is_signed("shop", "values", json!({})));
+        assert!(!is_signed("other", "values", json!({})));
+        assert!(!is_signed("shop", "values", json!({ "tokens.mine": "admin 0" })));
+        assert!(!is_signed("shop", "recipients", json!(["age1mine"])));
+        assert!(!is_signed("shop", "signatures", json!([])));
     }
 }

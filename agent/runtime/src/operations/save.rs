@@ -20,13 +20,14 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
     let (mut states, mut configs, mut saved) = (shared.consensus().state(), operations.config.subscribe(), None);
     loop {
-        let settings = shared.state().settings.clone();
+        let (settings, members) = (shared.state().settings.clone(), shared.state().members.clone());
+        let peers = members.values().map(|member| member.peer_address.clone()).collect();
         let (host_files, config) = (Arc::clone(&operations.host_files), Arc::clone(&configs.borrow_and_update()));
         if config.backup.is_some() {
             let (mut values, last) = (operations.adopted().values.clone(), saved.take());
             values.extend(settings.to_values(config.engine));
             let written = blocking(move || {
-                let new = SavedConfiguration::collect(&host_files, &values)?;
+                let new = SavedConfiguration::collect(&host_files, &values, peers)?;
                 if last.as_ref() != Some(&new) {
                     new.give_to_archiver(&config)?;
                 }
@@ -34,9 +35,11 @@ pub(super) async fn run(shared: Arc<Shared>) {
             });
             saved = written.await.inspect_err(|error| tracing::warn!("The backups lack the configuration: {error:#}")).ok();
         }
-        let has_new_settings = async { states.wait_for(|applied| applied.state.settings != settings).await.is_ok() };
+        let has_changed = async {
+            states.wait_for(|applied| applied.state.settings != settings || applied.state.members != members).await.is_ok()
+        };
         tokio::select! {
-            true = has_new_settings => {}
+            true = has_changed => {}
             // The key may be another one.
             Ok(()) = configs.changed() => saved = None,
             () = tick::sleep(POLL_INTERVAL) => {}

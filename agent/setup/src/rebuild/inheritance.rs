@@ -1,8 +1,9 @@
 //! Decides what a new cluster takes from the configuration in the backups. No I/O.
 //!
 //! The server's user can write to the repository, so nothing in it may choose what root runs or which files it writes.
+//! What grants a privilege needs the secret key's signature, or else the operator's word.
 
-use regent_core::configuration::{MASK, SETTINGS, Values, section};
+use regent_core::configuration::{MASK, SETTINGS, Values, is_secret, section};
 use regent_core::server_settings::{self, variable_name};
 use regent_core::{EngineKind, Settings};
 use regent_node::config::policy;
@@ -17,6 +18,8 @@ use crate::{CLIENT_MAPS, CLIENT_RULES, ETC, config_text};
 
 /// With these keys, a copy would archive or notify in its source's place, or let in the same people.
 const SOURCES_OWN: [&str; 4] = ["backup.", "notifications.", "tokens.", "parameters.archive_"];
+const UNSIGNED_REFUSAL: &str = "the secret backup key has not signed the stored configuration, so anyone who could write to the \
+    repository may have added these entries. Nothing was changed: check them, and repeat with `--unsigned keep` or `--unsigned skip`";
 
 pub(super) enum Purpose {
     /// The repository's URL, and the contents of its files.
@@ -26,6 +29,14 @@ pub(super) enum Purpose {
         key: Option<String>,
     },
     Copy,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Unsigned {
+    /// Restore them: only trusted people could write to the repository.
+    Keep,
+    /// Leave them out, and name them.
+    Skip,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -50,8 +61,8 @@ fn parameters(values: &Values) -> impl Iterator<Item = (&str, &String)> {
 }
 
 impl Inheritance {
-    pub(super) fn of(source: &BackupSource, purpose: Purpose) -> Result<Self, String> {
-        let (saved, is_copy) = (source.configuration.clone().unwrap_or_default(), matches!(purpose, Purpose::Copy));
+    pub(super) fn of(source: &BackupSource, purpose: Purpose, unsigned: Option<Unsigned>) -> Result<Self, String> {
+        let (mut saved, is_copy) = (source.configuration.clone().unwrap_or_default(), matches!(purpose, Purpose::Copy));
         let settings = Settings::initial_document(&saved.values)?;
         let mut new = Self { settings, has_configuration: source.configuration.is_some(), is_copy, ..Self::default() };
         if source.configuration.is_none() {
@@ -63,6 +74,13 @@ impl Inheritance {
         // The cluster's values come last, and win.
         let (host, cluster): (Vec<_>, Vec<_>) = saved.values.iter().partition(|(key, _)| key.starts_with(HOST));
         host.into_iter().chain(cluster).for_each(|(key, value)| new.take(source.engine, key, value));
+        if !saved.is_signed && unsigned != Some(Unsigned::Keep) {
+            let grants = [new.remove_grants(source.engine), remove_foreign_recipients(&mut saved, &purpose)].concat();
+            if !grants.is_empty() && unsigned.is_none() {
+                return Err(format!("{UNSIGNED_REFUSAL}:\n  {}", grants.join("\n  ")));
+            }
+            new.missing.extend(grants.iter().filter_map(|grant| grant.split(' ').next()).map(str::to_owned));
+        }
         // A target cannot do without its URL.
         let has_url = |key: &str| key.rsplit_once('.').is_some_and(|(target, _)| !new.missing.contains(&format!("{target}.url")));
         new.cluster.retain(|key, _| section(key) != "notifications" || has_url(key));
@@ -94,6 +112,18 @@ impl Inheritance {
             (true, true) => _ = self.host.insert(name.to_owned(), value.to_owned()),
             (true, false) => _ = self.cluster.insert(name.to_owned(), value.to_owned()),
         }
+    }
+
+    /// Removes what gives somebody access, and returns a line about each entry.
+    fn remove_grants(&mut self, engine: EngineKind) -> Vec<String> {
+        let is_grant = |key: &String, value: &mut String| {
+            matches!(section(key), "tokens" | "notifications") || policy::needs_host_access(engine, key, Some(value))
+        };
+        let removed = self.cluster.extract_if(.., is_grant).chain(self.host.extract_if(.., is_grant));
+        let describe = |(key, value): (String, String)| {
+            format!("{} {:?}", key.escape_debug(), if is_secret(&key, &value) { MASK } else { &value })
+        };
+        removed.map(describe).collect()
     }
 
     pub(crate) fn port(&self) -> Option<u16> {
@@ -155,6 +185,13 @@ impl Inheritance {
     }
 }
 
+/// Removes and describes the public keys, other than the operator's own, that could read the new cluster's backups.
+fn remove_foreign_recipients(saved: &mut SavedConfiguration, purpose: &Purpose) -> Vec<String> {
+    let Purpose::Replace { key: Some(_), .. } = purpose else { return Vec::new() };
+    let foreign = saved.recipients.extract_if(.., |recipient| !saved.readers_keys.contains(recipient));
+    foreign.map(|recipient| format!("backup.key {recipient:?}")).collect()
+}
+
 /// The new members encrypt to the same keys as the lost ones, and get the `given` secret key only if those had one.
 fn backup_key(given: String, saved: &SavedConfiguration) -> String {
     let own = (saved.has_secret_key || saved.recipients.is_empty()).then_some(given);
@@ -167,9 +204,29 @@ mod tests {
     use super::*;
 
     fn inherit(values: Value, purpose: Purpose) -> Inheritance {
-        let source =
-            json!({ "engine": "mysql", "server_version": "8.4.3", "parameters": {}, "configuration": { "values": values } });
-        Inheritance::of(&serde_json::from_value(source).unwrap(), purpose).unwrap()
+        Inheritance::of(&source(json!({ "values": values, "is_signed": true })), purpose, None).unwrap()
+    }
+
+    fn source(configuration: Value) -> BackupSource {
+        let source = json!({ "engine": "mysql", "server_version": "8.4.3", "parameters": {}, "configuration": configuration });
+        serde_json::from_value(source).unwrap()
+    }
+
+    #[test]
+    fn unsigned_grants_need_a_choice() {
+        let values = json!({
+            "tokens.mine": format!("admin {}", "0".repeat(64)), "host.parameters.mandatory_roles": "root", "parameters.back_log": "9",
+        });
+        let source = source(json!({ "values": values, "recipients": ["age1mine", "age1yours"], "readers_keys": ["age1yours"] }));
+        let replace = || Purpose::Replace { store: "s3://backups".to_owned(), options: None, key: Some("SECRET".to_owned()) };
+        let refusal = Inheritance::of(&source, replace(), None).err().unwrap();
+        assert!(["tokens.mine", "mandatory_roles \"root\"", "age1mine"].iter().all(|entry| refusal.contains(entry)), "{refusal}");
+        let skipped = Inheritance::of(&source, replace(), Some(Unsigned::Skip)).unwrap();
+        assert_eq!(skipped.missing, ["tokens.mine", "parameters.mandatory_roles", "backup.key"]);
+        let rest = json!({ "backup.key": "age1yours", "backup.store": "s3://backups", "parameters.back_log": "9" });
+        assert_eq!((json!(skipped.cluster), json!(skipped.host)), (rest, json!({})));
+        let kept = Inheritance::of(&source, replace(), Some(Unsigned::Keep)).unwrap();
+        assert_eq!((&*kept.host["parameters.mandatory_roles"], &*kept.cluster["backup.key"]), ("root", "age1mine\nage1yours"));
     }
 
     fn replace() -> Purpose {
