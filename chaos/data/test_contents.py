@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from backups import start_with_one_backup, wait_red
+from backups import start_with_one_backup, wait_for_status, wait_red
 from cluster import Cluster
 from commands import error_of, run
 from machine import POSTGRES
@@ -62,3 +62,15 @@ def test_drill_fails_if_the_restored_rows_differ(cluster):
         cluster.primary().admin().sql(f"SET sql_log_bin = 0; UPDATE accounts SET balance = 7 WHERE id = {ROWS}")
     assert ("app.public.notes" if POSTGRES else "app.accounts") in error_of(lambda: drill(cluster))
     wait_red(cluster, "differ from the primary's")
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_drill_that_compares_nothing_does_not_count_as_passed(cluster):
+    cluster.stop()
+    assert "The drill passed" not in drill(cluster)
+    cluster.start()
+    wait_for_status(cluster, "the drill's caveat", lambda seen: seen.get("drill_not_compared"))
+    assert "compared no rows" in cluster.ctl("backup", "status")
+    assert "compared no rows" in cluster.ctl("doctor", "-o", "json")
+    assert "The drill passed" in drill(cluster)
+    wait_for_status(cluster, "the next drill", lambda seen: "drill_not_compared" not in seen)

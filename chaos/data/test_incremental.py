@@ -31,7 +31,7 @@ def test_a_chain_restores_each_point_and_ends_where_it_is_damaged():
             with Cluster(backups=False) as new:
                 assert backup.name in new.restore_from(cluster, f"--at={at}")
                 assert_same(rows(expected), rows(contents(new.start().db, *names)))
-        assert "The drill passed" in cluster.first.regent("restore", "--drill")
+        assert "The backup opens" in cluster.first.regent("restore", "--drill")
         wait_for("the listing", lambda: len(json.loads(cluster.ctl("backup", "list", "-o", "json"))["bases"]) == 4)
 
         with (full / "part/00000000").open("r+b") as part:

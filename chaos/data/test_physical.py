@@ -49,7 +49,7 @@ def assert_everywhere(cluster, names, expected):
 
 
 def test_drill_and_restore_into_a_new_cluster(scene, cluster):
-    assert "The drill passed" in cluster.members[-1].regent("restore", "--drill")
+    assert "The backup opens" in cluster.members[-1].regent("restore", "--drill")
     with Cluster(backups=False) as new:
         new.restore_from(cluster, scene.at)
         assert_everywhere(new.start(), scene.names, scene.then)

@@ -147,7 +147,7 @@ def test_backup_and_restore_drill(shop):
     impose_settings(shop.db)
     assert_verified(shop)
     shop.back_up()
-    assert "The drill passed" in shop.restore("--drill")
+    assert "tables were read" in shop.restore("--drill")
 
 
 def test_partial_restores(shop):

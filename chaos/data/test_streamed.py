@@ -154,7 +154,7 @@ def test_full_and_incremental_backups_under_writes_and_ddl(cluster, source):
 def test_a_copy_would_not_fit_and_a_drill_elsewhere_passes(cluster):
     with pytest.raises(Failed, match="NotEnoughSpace"):
         run(*command(cluster.first, "backup", method="copy"))
-    assert "The drill passed" in run(*command(cluster.first, "restore", "--drill", scratch=None))
+    assert "The backup opens" in run(*command(cluster.first, "restore", "--drill", scratch=None))
 
 
 def test_a_killed_server_fails_the_backup_and_leaves_nothing(cluster):

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use regent_core::backup::{BackupStatus, RestoreAction, RestoreOptions, RestoreStatus};
+use regent_core::backup::{BackupStatus, RestoreAction, RestoreOptions, RestoreStatus, WithComparison};
 use regent_core::switchover;
 use regent_core::view::{ClusterView, MemberView, SiteView};
 use regent_core::{Epoch, MemberId, Settings};
@@ -75,6 +75,11 @@ pub trait Backend: Send + Sync {
     /// The backup status, or `None` if this member takes no backups.
     async fn backups(&self) -> Option<BackupStatus> {
         None
+    }
+
+    /// The reply to `GET /backups`.
+    async fn backups_with_comparison(&self) -> Option<WithComparison<BackupStatus>> {
+        Some(WithComparison::new(self.backups().await?, String::new()))
     }
 
     /// The progress of an in-place restore, or `None` if none was ever requested on this member.

@@ -90,6 +90,31 @@ pub struct Drill {
     pub error: String,
 }
 
+/// A [`Drill`], or a [`BackupStatus`] with its drill, and what these released types have no field for.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WithComparison<T> {
+    #[serde(flatten)]
+    pub inner: T,
+    /// Why the drill has compared no rows with the primary's. Empty if it has, if it failed, or from earlier releases.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub drill_not_compared: String,
+}
+
+impl<T> WithComparison<T> {
+    pub fn new(inner: T, drill_not_compared: String) -> Self {
+        Self { inner, drill_not_compared }
+    }
+}
+
+impl<T> std::ops::Deref for WithComparison<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.inner
+    }
+}
+
 /// Repository requests since the archiver started, by kind. Object stores charge for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use jiff::{SignedDuration, Timestamp};
 use regent_client::Method;
 use regent_core::Reason;
-use regent_core::backup::{BackupStatus, backup_member};
+use regent_core::backup::{BackupStatus, WithComparison, backup_member};
 use regent_core::message::ServerStatus;
 use regent_core::serving::Serving;
 use regent_core::view::{ClusterView, MemberView};
@@ -15,6 +15,9 @@ use crate::args::{BackupCommand, Output};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::tables;
+
+/// The reply to `GET /backups`.
+pub(crate) type Status = WithComparison<BackupStatus>;
 
 /// An archiver counts as stopped if its report is overdue by this much.
 const REPORT_GRACE: SignedDuration = SignedDuration::from_secs(60);
@@ -80,13 +83,14 @@ async fn request_backup<'v>(
 }
 
 /// Fetches the status of the primary's archiver, and gives a new one time to read the repository.
-async fn fetch_status(client: &Client, view: &ClusterView) -> Result<BackupStatus, Failure> {
+async fn fetch_status(client: &Client, view: &ClusterView) -> Result<Status, Failure> {
     let deadline = Instant::now() + SCAN_WAIT;
     loop {
-        let status = ask_primary(client, view).await?;
+        let mut status = ask_primary(client, view).await?;
         let is_final = status.archives || find_problem(&status, Timestamp::now()).is_some();
         if is_final || !Serving::of(view).ok || Instant::now() > deadline {
-            return Ok(BackupStatus { kept: status.kept || is_kept_on_replica(client, view).await, ..status });
+            status.inner.kept = status.kept || is_kept_on_replica(client, view).await;
+            return Ok(status);
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
@@ -111,11 +115,11 @@ fn unknown_backups(cause: &str) -> Failure {
     )))
 }
 
-async fn ask_primary(client: &Client, view: &ClusterView) -> Result<BackupStatus, Failure> {
+async fn ask_primary(client: &Client, view: &ClusterView) -> Result<Status, Failure> {
     let primary = view.members.iter().find(|member: &&MemberView| Some(member.id) == view.primary);
     let primary = primary.ok_or_else(|| unknown_backups(&format!("there is no writable primary ({})", view.status)))?;
     // Try the connected member first: it may be the primary, whose advertised address may be unreachable from here.
-    if let Ok(status) = client.get::<BackupStatus>("/backups").await
+    if let Ok(status) = client.get::<Status>("/backups").await
         && (status.member == primary.name || status.member.is_empty() && status.archives)
     {
         return Ok(status);
@@ -130,11 +134,11 @@ async fn ask_primary(client: &Client, view: &ClusterView) -> Result<BackupStatus
 
 /// The backup line of `regentctl list`. `None` without backups, or if the connected member is not the primary.
 pub(crate) async fn summary_line(client: &Client) -> Option<String> {
-    let status = tokio::time::timeout(SUMMARY_TIMEOUT, client.get::<BackupStatus>("/backups")).await.ok()?.ok()?;
+    let status = tokio::time::timeout(SUMMARY_TIMEOUT, client.get::<Status>("/backups")).await.ok()?.ok()?;
     status.archives.then(|| format_summary(&status, Timestamp::now()))
 }
 
-fn format_summary(status: &BackupStatus, now: Timestamp) -> String {
+fn format_summary(status: &Status, now: Timestamp) -> String {
     let ago =
         |ms: u64| Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(0)).ok().map(|at| format_age(now.duration_since(at)));
     let has_failed = status.drill.as_ref().is_some_and(|drill| !drill.error.is_empty());
@@ -149,6 +153,9 @@ fn format_summary(status: &BackupStatus, now: Timestamp) -> String {
     let activity = Some(status.doing.clone()).filter(|activity| !activity.is_empty());
     let drill = match &status.drill {
         None => base.as_ref().map(|_| "no restore drill yet".to_owned()),
+        Some(drill) if !status.drill_not_compared.is_empty() => {
+            ago(drill.at_ms).map(|age| format!("{} {age} ago", not_compared(status)))
+        }
         Some(drill) if drill.error.is_empty() => {
             ago(drill.at_ms).map(|age| format!("restore drill passed {age} ago in {} s", drill.duration_ms.div_ceil(1000)))
         }
@@ -170,6 +177,10 @@ fn format_summary(status: &BackupStatus, now: Timestamp) -> String {
         find_problem(status, now),
     ];
     format!("backups: {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+}
+
+pub(crate) fn not_compared(status: &Status) -> String {
+    format!("a restore drill compared no rows ({})", Reason::escape(&status.drill_not_compared))
 }
 
 /// After a restore, earlier points can still be restored, although the current data cannot.
@@ -233,7 +244,7 @@ mod tests {
     fn backup_summary_shows_age_of_latest_recovery_point_and_problems() {
         let now = Timestamp::from_second(1_000_000).expect("a timestamp");
         let base = BaseStatus { at_ms: 982_000_000, ..BaseStatus::default() };
-        let mut status = BackupStatus {
+        let status = BackupStatus {
             at_ms: 999_999_000,
             archives: true,
             restorable_ms: Some(999_996_000),
@@ -242,6 +253,7 @@ mod tests {
             stored_bytes: 3 << 30,
             ..BackupStatus::default()
         };
+        let mut status = Status::new(status, String::new());
         assert_eq!(
             format_summary(&status, now),
             "backups: restorable up to 4 s ago, newest base backup 5 h ago, no restore drill yet, 3.0 GB"
@@ -251,9 +263,9 @@ mod tests {
             "{}",
             format_recovery_window(&status)
         );
-        status.at_ms = 999_000_000;
+        status.inner.at_ms = 999_000_000;
         assert!(format_summary(&status, now).contains("NO REPORT for 16 min"));
         let unread = BackupStatus { at_ms: 999_999_000, trouble: "access denied".to_owned(), ..BackupStatus::default() };
-        assert_eq!(format_summary(&unread, now), "backups: unknown, 0 B, access denied");
+        assert_eq!(format_summary(&Status::new(unread, String::new()), now), "backups: unknown, 0 B, access denied");
     }
 }

@@ -75,7 +75,7 @@ impl Handler {
             "/history" => json(audience, path, &cluster.history),
             "/site" => json(audience, path, &backend.site()),
             "/config" => json(audience, path, &config::to_json(&backend.settings())),
-            "/backups" => match backend.backups().await {
+            "/backups" => match backend.backups_with_comparison().await {
                 Some(status) => json(audience, path, &status),
                 None => error_reply(StatusCode::NOT_FOUND, NO_BACKUPS),
             },

@@ -1,6 +1,6 @@
 //! Outcomes of restore drills. They are stored in the repository, so every member sees them, even after a failover.
 
-use regent_core::backup::Drill;
+use regent_core::backup::{Drill, WithComparison};
 
 use super::BackupHistory;
 use crate::error::Error;
@@ -11,6 +11,10 @@ const RETAINED_DRILLS: usize = 100;
 impl BackupHistory {
     /// Stores an outcome, and deletes the oldest ones.
     pub async fn record_drill(&self, drill: &Drill) -> Result<(), Error> {
+        self.record_drill_with_comparison(&WithComparison::new(drill.clone(), String::new())).await
+    }
+
+    pub async fn record_drill_with_comparison(&self, drill: &WithComparison<Drill>) -> Result<(), Error> {
         let numbers = self.drill_numbers().await?;
         // Number the new outcome so that it sorts last even if this machine's clock is behind.
         let number = numbers.last().map_or(0, |last| last.saturating_add(1)).max(drill.at_ms);
@@ -25,6 +29,10 @@ impl BackupHistory {
     }
 
     pub async fn last_drill(&self) -> Result<Option<Drill>, Error> {
+        Ok(self.last_drill_with_comparison().await?.map(|drill| drill.inner))
+    }
+
+    pub async fn last_drill_with_comparison(&self) -> Result<Option<WithComparison<Drill>>, Error> {
         match self.drill_numbers().await?.last() {
             Some(number) => self.without_known_damage().find_record(&name::drill(*number)).await,
             None => Ok(None),

@@ -1,7 +1,6 @@
 //! The input of the checks. A fact that could not be read carries the reason.
 
 use regent_access::address_rules::AddressRules;
-use regent_core::backup::BackupStatus;
 use regent_core::power_fencing::FencingStatus;
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{MemberId, Settings};
@@ -42,7 +41,7 @@ pub(super) struct Agent {
     pub(super) clock: Fact<ClockOffset>,
     pub(super) settings: Fact<Settings>,
     pub(super) address_rules: Fact<AddressRules>,
-    pub(super) backups: Fact<BackupStatus>,
+    pub(super) backups: Fact<crate::backup::Status>,
     pub(super) router: Fact<RouterPorts>,
     pub(super) fencing: Fact<FencingStatus>,
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use regent_archive::{BackupHistory, BaseId, Error};
-use regent_core::backup::Drill;
+use regent_core::backup::{Drill, WithComparison};
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};
@@ -48,7 +48,7 @@ pub(super) struct RetentionReport {
     pub(super) inventory: Option<(Instant, Arc<Inventory>)>,
     /// Empty if the repository has no problem.
     pub(super) problem: String,
-    pub(super) drill: Option<Drill>,
+    pub(super) drill: Option<WithComparison<Drill>>,
 }
 
 /// The few listings that show whether the repository has changed.
@@ -58,7 +58,7 @@ struct Listing {
     dumps: Vec<BaseId>,
     task_outcomes: Vec<String>,
     forks: Vec<String>,
-    drill: Option<Drill>,
+    drill: Option<WithComparison<Drill>>,
 }
 
 struct CachedCatalog {
@@ -197,8 +197,13 @@ impl BackupScope {
 
     async fn listing(&self, history: &BackupHistory) -> Result<Listing, Error> {
         let (dumps, forks) = (history.dumps(), self.store.open_forks(&self.cluster, &self.history_id));
-        let (bases, dumps, task_outcomes, forks, drill) =
-            tokio::try_join!(history.base_names(), dumps.names(), history.outcome_names(), forks, history.last_drill())?;
+        let (bases, dumps, task_outcomes, forks, drill) = tokio::try_join!(
+            history.base_names(),
+            dumps.names(),
+            history.outcome_names(),
+            forks,
+            history.last_drill_with_comparison()
+        )?;
         Ok(Listing { bases, dumps, task_outcomes, forks, drill })
     }
 }

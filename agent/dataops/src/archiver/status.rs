@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use regent_archive::{Repository, Shipped};
 use regent_core::Reason;
-use regent_core::backup::{BackupStatus, Requests};
+use regent_core::backup::{BackupStatus, Requests, WithComparison};
 use regent_node::clock::unix_ms;
 use regent_node::disk_reserve;
 use regent_node::state::backup_status;
@@ -64,6 +64,7 @@ struct RepositoryState {
     scan_problems: Vec<String>,
     /// An earlier scan found a recovery window.
     was_restorable: bool,
+    drill_not_compared: String,
 }
 
 /// Reports why the archiver cannot start.
@@ -90,7 +91,7 @@ pub(super) async fn record_failure(directory: &Path, reason: &str) {
 }
 
 /// Replaces the file atomically. It need not survive a power failure.
-async fn write(file: &Path, report: &BackupStatus) {
+async fn write(file: &Path, report: &impl serde::Serialize) {
     let (path, text) = (file.to_owned(), serde_json::to_vec(report).unwrap_or_default());
     let write = move || regent_sys::file::write_shared(&path, text);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
@@ -208,7 +209,8 @@ impl StatusWriter {
 
     pub(super) fn apply_report(&mut self, update: RetentionReport) {
         let RetentionReport { inventory: scan, problem, drill } = update;
-        (self.state.retention_problem, self.report.drill) = (problem, drill);
+        self.state.drill_not_compared = drill.as_ref().map(|drill| drill.drill_not_compared.clone()).unwrap_or_default();
+        (self.state.retention_problem, self.report.drill) = (problem, drill.map(|drill| drill.inner));
         // Skip a repeated report of the same scan: it would overwrite the size and recovery window that uploads have updated
         // since.
         if let Some((started, scan)) = scan.filter(|(started, _)| self.state.scanned_at != Some(*started)) {
@@ -306,7 +308,7 @@ impl StatusWriter {
         self.report.world_readable = self.world_readable;
         self.report.kept = restore::has_retained_data(&self.data_dir);
         self.report.log_room = disk_reserve::free(&self.log_dir).ok();
-        write(&self.file, &self.report).await;
+        write(&self.file, &WithComparison::new(&self.report, self.state.drill_not_compared.clone())).await;
     }
 }
 

@@ -20,7 +20,7 @@ use primary::Primary;
 use regent_archive::changes::{ChangeKind, Transaction};
 use regent_archive::{Span, has_reached};
 use regent_core::Position;
-use regent_core::verify::{ChunkDigest, Table, TableChunk};
+use regent_core::verify::{ChunkDigest, Table, TableChunk, Tables};
 use regent_engine::verify::Contents;
 use regent_engine::{EngineError, Fault};
 use regent_node::config::Config;
@@ -36,6 +36,9 @@ const SAMPLE_TIME: Duration = Duration::from_secs(20);
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_ATTEMPTS: usize = 3;
+const SAMPLE_ATTEMPTS: usize = 3;
+/// Long enough for a failover.
+const RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// The primary's content at the end of a plan.
 pub(super) struct Expected {
@@ -54,6 +57,11 @@ pub(super) struct Comparison {
     pub(super) suspected: Vec<Table>,
 }
 
+/// Marks the error of a sample that the primary had agreed to.
+#[derive(Debug, thiserror::Error)]
+#[error("reading the primary has failed {SAMPLE_ATTEMPTS} times")]
+pub(super) struct Interrupted;
+
 /// Reads the primary's digests, and moves `plan` to an end of the archive at which they hold. `suspects` are sampled first.
 pub(super) async fn record(
     config: &Config,
@@ -62,7 +70,24 @@ pub(super) async fn record(
     suspects: &[Table],
 ) -> anyhow::Result<Expected> {
     let primary = Primary::new(config)?;
-    let (listed, before) = (primary.tables().await?, plan.recovery_plan.reaches.clone());
+    let (listed, mut attempts) = (primary.tables().await?, 1..SAMPLE_ATTEMPTS);
+    loop {
+        match sample(config, (&primary, listed.clone()), plan, &replan, suspects).await {
+            Err(error) if attempts.next().is_some() => println!("Reading the primary again: {error:#}."),
+            sampled => return sampled.context(Interrupted),
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn sample(
+    config: &Config,
+    (primary, listed): (&Primary, Tables),
+    plan: &mut RestorePlan,
+    replan: impl AsyncFn() -> anyhow::Result<RestorePlan>,
+    suspects: &[Table],
+) -> anyhow::Result<Expected> {
+    let before = plan.recovery_plan.reaches.clone();
     let recent = changed_tables(config, plan, recent_start(plan), plan.recovery_plan.position.clone()).await?;
     let recent = recent.into_iter().map(|(table, activity)| (table, activity.rows)).collect();
     let (mut chunks, mut position, deadline) = (Vec::new(), None, Instant::now() + SAMPLE_TIME);

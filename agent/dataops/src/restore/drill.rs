@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use jiff::Timestamp;
 use regent_archive::{BackupHistory, Error, Verified};
-use regent_core::backup::Drill;
+use regent_core::backup::{Drill, WithComparison};
 use regent_core::verify::Table;
 use regent_core::{EngineKind, MemberId, Reason};
 use regent_node::clock;
@@ -15,7 +15,7 @@ use regent_node::server::temporary::TemporaryServer;
 use serde::Serialize;
 
 use super::app_password;
-use super::contents::{self, Comparison, Expected};
+use super::contents::{self, Comparison, Expected, Interrupted};
 use super::plan::{RestorePlan, Unrestorable};
 use super::temporary;
 use crate::command::{Cancelled, cancellable};
@@ -29,7 +29,7 @@ const MAX_ATTEMPTS: u32 = 3;
 const NO_SPACE_MESSAGE: &str = "not enough disk space for a restore drill: use a larger scratch directory (backup.scratch) or a backup \
     host (backup.member), or set backup.drill_at to \"off\" and run `regent verify-backup` on another machine";
 
-/// Sizes and timings of a drill that passed.
+/// Sizes and timings of a drill whose restore has worked.
 #[derive(Default, Serialize)]
 pub(super) struct Report {
     backup: String,
@@ -76,12 +76,16 @@ pub(super) async fn run_and_compare(
         if expected.as_ref().is_err_and(anyhow::Error::is::<Cancelled>) {
             bail!(Cancelled);
         }
+        let is_interrupted = expected.as_ref().is_err_and(anyhow::Error::is::<Interrupted>);
         let number = attempts.next();
         let confirms = if number == Some(MAX_ATTEMPTS) { &suspects[..] } else { &[] };
         let mut report = attempt((config, me), &plan, expected, confirms).await?;
         report.suspects.retain(|table| number == Some(1) || suspects.contains(table));
         if report.suspects.is_empty() {
-            return record_success(config, &plan, report).await;
+            let report = record_success(config, &plan, report).await?;
+            // A table that may differ must not pass because its second comparison was impossible.
+            ensure!(report.not_compared.is_none() || !is_interrupted && suspects.is_empty(), "{report}");
+            return Ok(report);
         }
         suspects = report.suspects;
         println!("{} may differ, but changed during the comparison. Repeating the drill.", list(&suspects));
@@ -181,12 +185,12 @@ async fn record_planning_failure(history: &BackupHistory, member: &str, error: &
 }
 
 async fn record_success(config: &Config, plan: &RestorePlan, report: Report) -> anyhow::Result<Report> {
-    store_success(config, plan, report.took).await.context("the drill passed, but its outcome was not stored")?;
+    store_success(config, plan, &report).await.context("the restore has worked, but the drill's outcome was not stored")?;
     Ok(report)
 }
 
 /// Records the verification before the drill result, because the result makes the primary's archiver reread the catalog.
-async fn store_success(config: &Config, plan: &RestorePlan, took: Duration) -> Result<(), Error> {
+async fn store_success(config: &Config, plan: &RestorePlan, report: &Report) -> Result<(), Error> {
     if plan.base.verified.is_none() {
         let checked = ["restored", "promoted", "written to", "read"].map(str::to_owned).to_vec();
         match plan.history.record_verification(&plan.base.id, &Verified { at: Timestamp::now(), checked }).await {
@@ -195,7 +199,8 @@ async fn store_success(config: &Config, plan: &RestorePlan, took: Duration) -> R
             Err(error) => return Err(error),
         }
     }
-    plan.history.record_drill(&drill_record(config, plan, took)).await
+    let not_compared = report.not_compared.as_deref().map(one_line).unwrap_or_default();
+    plan.history.record_drill_with_comparison(&WithComparison::new(drill_record(config, plan, report.took), not_compared)).await
 }
 
 impl fmt::Display for Report {
@@ -203,13 +208,14 @@ impl fmt::Display for Report {
         let [download, replay, read, write] =
             [self.download_ms, self.replay_ms, self.read_ms, self.write_ms].map(|ms| ms as f64 / 1000.0);
         writeln!(f, "Phases: download {download:.1} s, replay {replay:.1} s, read {read:.1} s, write test {write:.1} s.")?;
-        match &self.not_compared {
-            Some(reason) => writeln!(f, "Note: the rows were not compared with the primary's: {reason}.")?,
-            None => {
-                writeln!(f, "Equal to the primary's: at least {} rows of {} tables.", self.compared_rows, self.compared_tables)?
-            }
-        }
-        write!(f, "The drill passed: the restore took {:.1} s, and {} tables were read.", download + replay, self.tables)
+        let verdict = match &self.not_compared {
+            Some(reason) => format!("WARNING: no rows were compared with the primary's: {reason}.\nThe backup opens"),
+            None => format!(
+                "Equal to the primary's: at least {} rows of {} tables.\nThe drill passed",
+                self.compared_rows, self.compared_tables
+            ),
+        };
+        write!(f, "{verdict}: the restore took {:.1} s, and {} tables were read.", download + replay, self.tables)
     }
 }
 
@@ -227,8 +233,11 @@ pub(super) fn drill_record(config: &Config, plan: &RestorePlan, took: Duration) 
 /// Records a failed drill or restore for the backup status. The user may have read-only access to the repository, so a failed
 /// upload is not an error.
 pub(crate) async fn record_failure(history: &BackupHistory, drill: Drill, error: &anyhow::Error) {
-    let error = format!("{error:#}").split_whitespace().collect::<Vec<_>>().join(" ").chars().take(MAX_ERROR_CHARS).collect();
-    if let Err(error) = history.record_drill(&Drill { error, ..drill }).await {
+    if let Err(error) = history.record_drill(&Drill { error: one_line(&format!("{error:#}")), ..drill }).await {
         tracing::warn!(%error, "The backup status will not show this failure");
     }
+}
+
+fn one_line(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(MAX_ERROR_CHARS).collect()
 }

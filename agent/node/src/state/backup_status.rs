@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use regent_core::backup::{BackupStatus, Rehearsal};
+use regent_core::backup::{BackupStatus, Rehearsal, WithComparison};
 
 use super::exchange;
 pub use crate::compat::state_backup_status::*;
@@ -21,6 +21,10 @@ pub const REHEARSAL: &str = "upgrade.json";
 
 /// The backup status that this member's archiver last reported. Blocking I/O.
 pub fn read(directory: &Path) -> Option<BackupStatus> {
+    read_with_comparison(directory).map(|status| status.inner)
+}
+
+pub fn read_with_comparison(directory: &Path) -> Option<WithComparison<BackupStatus>> {
     serde_json::from_slice(&exchange::read(&directory.join(FILE)).ok()?).ok()
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use regent_api::{ActError, Action, Backend, ServerFacts};
 use regent_core::Settings;
-use regent_core::backup::{BackupStatus, RestoreStatus};
+use regent_core::backup::{BackupStatus, RestoreStatus, WithComparison};
 use regent_core::switchover::Options;
 use regent_core::view::{ClusterView, MemberView, SiteView};
 use serde_json::Value;
@@ -81,6 +81,10 @@ impl<B: Backend + 'static> Backend for ApiBridge<B> {
 
     async fn backups(&self) -> Option<BackupStatus> {
         self.run(|backend| async move { backend.backups().await }).await.flatten()
+    }
+
+    async fn backups_with_comparison(&self) -> Option<WithComparison<BackupStatus>> {
+        self.run(|backend| async move { backend.backups_with_comparison().await }).await.flatten()
     }
 
     async fn restore(&self) -> Result<Option<RestoreStatus>, ActError> {

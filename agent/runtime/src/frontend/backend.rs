@@ -14,7 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use regent_api::{ActError, Action, Api, ApiOptions, Backend, Diagnostics, MemberServices, Metrics, ProxyBackend, ServerFacts};
 use regent_consensus::ProposeError;
-use regent_core::backup::{BackupStatus, RestoreStatus};
+use regent_core::backup::{BackupStatus, RestoreStatus, WithComparison};
 use regent_core::settings::{Acknowledge, Durability};
 use regent_core::state::{Applied, Command};
 use regent_core::switchover::Options;
@@ -245,9 +245,13 @@ impl Backend for AgentBackend {
     }
 
     async fn backups(&self) -> Option<BackupStatus> {
+        self.backups_with_comparison().await.map(|status| status.inner)
+    }
+
+    async fn backups_with_comparison(&self) -> Option<WithComparison<BackupStatus>> {
         let directory = self.shared.exchange_dir.clone();
         // Read on a blocking thread, so that a hung disk delays only this request.
-        let status = tokio::task::spawn_blocking(move || backup_status::read(&directory));
+        let status = tokio::task::spawn_blocking(move || backup_status::read_with_comparison(&directory));
         timeout(RPC_TIMEOUT, status).await.ok()?.ok()?
     }
 

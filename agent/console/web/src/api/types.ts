@@ -101,6 +101,7 @@ export interface BackupStatus {
   kept: boolean;
   trouble: string;
   drill?: { at_ms: number; duration_ms: number; error: string };
+  drill_not_compared?: string;
 }
 
 export interface RestoreStatus {

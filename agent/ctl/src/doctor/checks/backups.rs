@@ -4,6 +4,7 @@ use regent_core::backup::BackupStatus;
 use regent_core::view::{ClusterView, MemberView};
 
 use super::{Verdicts, format_duration, is_standby, is_witness, remedy_for};
+use crate::backup::{Status, not_compared};
 use crate::doctor::facts::{Facts, Missing};
 use crate::doctor::report::{Verdict, failed, ok, skipped, unknown, warning};
 
@@ -70,7 +71,7 @@ fn archiver_problem(status: &BackupStatus, now_ms: u64) -> Option<Verdict> {
     }
 }
 
-fn check_recovery_window(status: &BackupStatus, now_ms: u64) -> Verdict {
+fn check_recovery_window(status: &Status, now_ms: u64) -> Verdict {
     if !status.archives {
         return unknown("not checked: the archiver has not read the repository yet", REMEDY_READ_LOG);
     }
@@ -87,6 +88,8 @@ fn check_recovery_window(status: &BackupStatus, now_ms: u64) -> Verdict {
         warning(format!("only {} of {} scheduled base backups were taken", status.made, status.planned), REMEDY_BACK_UP)
     } else if !status.bases.iter().any(|base| base.verified && base.founding.is_empty()) {
         warning("no base backup is verified yet", "Wait for the verification, or read the archiver's log.")
+    } else if !status.drill_not_compared.is_empty() {
+        warning(not_compared(status), "Resolve that, and run `regent restore --drill` on a member's host.")
     } else {
         ok(message)
     }

@@ -52,7 +52,7 @@ fn facts_with_view(change: impl FnOnce(&mut ClusterView)) -> Facts {
         clock: Ok(ClockOffset::default()),
         settings: Ok(Settings::default().with_stall_tolerance(5000)),
         address_rules: Ok(serde_json::from_str(r#"{"rules": [], "forwarders": []}"#).unwrap()),
-        backups: Ok(backups.clone()),
+        backups: Ok(crate::backup::Status::new(backups.clone(), String::new())),
         router: Ok(RouterPorts::default()),
         fencing: Ok(Default::default()),
     };
@@ -164,7 +164,8 @@ fn a_wrong_local_clock_or_a_slow_reply_is_not_blamed_on_a_member() {
 
 #[test]
 fn backup_check_reports_stale_status_missing_backups_gaps_and_members_without_status() {
-    let backups = |change: fn(&mut BackupStatus)| facts_with_agents(|agents| change(agents[0].backups.as_mut().unwrap()));
+    let backups =
+        |change: fn(&mut BackupStatus)| facts_with_agents(|agents| change(&mut agents[0].backups.as_mut().unwrap().inner));
     assert_problems(&backups(|status| status.at_ms = 0), "Failed backups");
     assert_problems(&backups(|status| status.at_ms -= 90_000), "Unknown backups");
     assert_problems(&backups(|status| status.bases.clear()), "Failed backups");

@@ -101,7 +101,8 @@ const Unlisted = () =>
   mode.kubernetes ? <BackupCatalog /> : <Empty>Existing backups are listed once a primary archives.</Empty>;
 
 function Figures({ status, now }: { status: BackupStatus; now: number }) {
-  const { drill, restorable_ms } = status;
+  const { drill, drill_not_compared, restorable_ms } = status;
+  const outcome = drill_not_compared ? "No rows compared" : "Passed";
   const newest = status.bases.findLast((base) => !base.founding);
   const age = (title: string, ms?: number | null) => (
     <Stat title={title} value={ms ? ago(ms, now) : NONE}>
@@ -112,8 +113,8 @@ function Figures({ status, now }: { status: BackupStatus; now: number }) {
     <div className="stats">
       {age(drill?.error ? "Latest archived time" : "Latest restorable time", restorable_ms)}
       {age("Newest base backup", newest?.at_ms)}
-      <Stat title="Restore drill" value={drill ? (drill.error ? "Failed" : "Passed") : NONE}>
-        {drill ? drill.error || `${ago(drill.at_ms, now)}, in ${duration(drill.duration_ms)}` : "None yet"}
+      <Stat title="Restore drill" value={drill ? (drill.error ? "Failed" : outcome) : NONE}>
+        {drill ? drill.error || drill_not_compared || `${ago(drill.at_ms, now)}, in ${duration(drill.duration_ms)}` : "None yet"}
       </Stat>
       <Stat title="Repository size" value={bytes(status.stored_bytes)}>
         {count(status.gaps, "gap")} in the archive
