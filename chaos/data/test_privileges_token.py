@@ -1,15 +1,26 @@
 """An API token changes only the parameters and accounts that are known to grant nothing."""
 
+import http.client
+import threading
+from contextlib import closing, contextmanager
 from fnmatch import fnmatch
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import pytest
 import server_parameters
-from cluster import SECRET, Cluster
-from commands import error_of
+from cluster import PROGRAMS, SECRET, Cluster
+from commands import error_of, run
 from machine import ENGINE, POSTGRES, VERSIONS, Install
 
 GRANTING = {
-    "postgres": ["lo_compat_privileges=on", "Session-Replication-Role=replica", "plperl.on_init=1", "dblink.unknown=1"],
+    "postgres": [
+        "lo_compat_privileges=on",
+        "Session-Replication-Role=replica",
+        "plperl.on_init=1",
+        "dblink.unknown=1",
+        "own.command=id",
+    ],
     "mysql": ["mandatory_roles=regent_clone", "LOOSE-activate-all-roles-on-login=ON", "mandatory_r=root", "log_raw=ON"],
     "mariadb": ["loose_proxy_protocol_networks=localhost", "loose_plugin_maturity=unknown", "slave_run_triggers_for_rbr=YES"],
 }[ENGINE]
@@ -54,6 +65,43 @@ def test_a_token_does_not_remove_a_restriction(shop):
     key, value = ("parameters.log_file_mode", "0600") if POSTGRES else ("parameters.disconnect_on_expired_password", "ON")
     shop.ctl("config", "set", f"{key}={value}", f"--admin-password-file={SECRET}")
     assert "HostAccessNeeded" in error_of(lambda: shop.ctl("config", "unset", key))
+
+
+def test_an_intercepted_request_with_the_host_proof_cannot_be_replayed(shop):
+    key, value = ("parameters.log_file_mode", "0640") if POSTGRES else ("parameters.disconnect_on_expired_password", "OFF")
+    with recording(shop.first.ports["api"]) as (port, requests):
+        ctl = (PROGRAMS / "regentctl", f"--address=127.0.0.1:{port}", f"--token-file={SECRET}")
+        run(*ctl, "config", "set", f"{key}={value}", f"--admin-password-file={SECRET}")
+    shop.ctl("config", "unset", key, f"--admin-password-file={SECRET}")
+    [signed] = [request for request in requests if "host_proof" in request[1]]
+    assert "HostAccessNeeded" in send(shop.first.ports["api"], *signed)[1]
+
+
+def send(port, request, body):
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+        connection.request(*request.split(), body, {"Authorization": f"Bearer {Path(SECRET).read_text().strip()}"})
+        reply = connection.getresponse()
+        return reply.status, reply.read().decode()
+
+
+@contextmanager
+def recording(agent_port):
+    requests = []
+
+    class Relay(BaseHTTPRequestHandler):
+        def relay(self):
+            requests.append((f"{self.command} {self.path}", self.rfile.read(int(self.headers["Content-Length"] or 0)).decode()))
+            status, body = send(agent_port, *requests[-1])
+            self.send_response_only(status)
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+        do_GET = do_POST = relay
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Relay) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server.server_port, requests
+        server.shutdown()
 
 
 def change_password(shop, user):

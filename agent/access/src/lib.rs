@@ -24,6 +24,9 @@ pub const CLIENT_ADDRESS: &str = "client_address";
 
 /// The body field with which a caller proves access to a database member's files. See [`host_proof`].
 pub const HOST_PROOF: &str = "host_proof";
+/// The body field with the reply of [`CHALLENGE_PATH`]. The proof covers it, and is then valid only once.
+pub const CHALLENGE: &str = "challenge";
+pub const CHALLENGE_PATH: &str = "/challenge";
 const NAME_MAX: usize = 64;
 
 /// What a caller may do. A role includes the lesser ones: `view < operate < admin`, and `proxy < admin`.

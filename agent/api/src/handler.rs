@@ -94,7 +94,9 @@ impl Handler {
         }
         let (methods, private): (_, &[Method]) = match path {
             "/config" => ("GET, HEAD, PATCH, PUT", &[Method::PATCH, Method::PUT]),
-            "/parameters" | "/unlogged-tables" | "/warming" | "/proxies" => ("GET", &[Method::GET]),
+            regent_access::CHALLENGE_PATH | "/parameters" | "/unlogged-tables" | "/warming" | "/proxies" => {
+                ("GET", &[Method::GET])
+            }
             "/journal" | "/configuration" | "/restart" | "/fencing" | "/operations" => {
                 ("GET, POST", &[Method::GET, Method::POST])
             }

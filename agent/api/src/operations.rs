@@ -17,7 +17,8 @@ use tokio::sync::Semaphore;
 use crate::ActError;
 use crate::body::{Reply, reply};
 
-pub(crate) const PATHS: [&str; 13] = [
+pub(crate) const PATHS: [&str; 14] = [
+    regent_access::CHALLENGE_PATH,
     regent_core::task::PATH,
     "/operations",
     "/configuration",

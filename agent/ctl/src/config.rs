@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::args::Output;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::host_access::HostAccess;
+use crate::host_access::{self, HostAccess};
 use crate::{settings, terminal};
 
 const PATH: &str = "/configuration";
@@ -132,7 +132,8 @@ pub(crate) async fn run(client: &Client, command: ConfigCommand, output: Output)
         }
     };
     body["dry_run"] = json!(options.dry_run);
-    let reply = change(&connect().await?, &options.host.sign(body)?).await?;
+    let (password, member) = (options.host.admin_password()?, connect().await?);
+    let reply = change(&member, &host_access::sign(&member, body, password.as_deref()).await?).await?;
     let outcome: Outcome = serde::Deserialize::deserialize(&reply).map_err(|error| Failure::OutcomeUnknown(error.to_string()))?;
     crate::print(output, &reply, || terminal::clean_lines(&outcome.text()))?;
     outcome.result()

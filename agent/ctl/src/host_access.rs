@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use regent_access::{HOST_PROOF, host_proof};
+use regent_access::{CHALLENGE, CHALLENGE_PATH, HOST_PROOF, host_proof};
 use serde_json::Value;
 
+use crate::client::Client;
 use crate::failure::Failure;
 
 const MEMBER_CONFIG: &str = "/etc/regent/regent.yaml";
@@ -36,17 +37,18 @@ impl HostAccess {
         let in_pod = Some(Path::new(POD_ADMIN_PASSWORD)).filter(|file| regent_sys::fs::open(file).is_ok());
         password(self.admin_password_file.as_deref().or(in_pod), "admin_password_file")
     }
-
-    /// Adds the proof to `body`, if this user can read the password.
-    pub(crate) fn sign(&self, body: Value) -> Result<Value, Failure> {
-        Ok(sign(body, self.admin_password()?.as_deref()))
-    }
 }
 
-pub(crate) fn sign(mut body: Value, admin_password: Option<&str>) -> Value {
-    if let Some(password) = admin_password {
-        body.sort_all_objects();
-        body[HOST_PROOF] = host_proof(password.trim_end(), &body.to_string()).into();
+/// Adds the proof to `body`, for one request to `member`.
+pub(crate) async fn sign(member: &Client, mut body: Value, admin_password: Option<&str>) -> Result<Value, Failure> {
+    let Some(password) = admin_password else { return Ok(body) };
+    match member.authenticated().get::<Value>(CHALLENGE_PATH).await {
+        Ok(reply) => body[CHALLENGE] = reply[CHALLENGE].clone(),
+        // An older agent would refuse the field.
+        Err(Failure::Refused(message)) if message.contains(regent_core::compat::NO_SUCH_PATH) => {}
+        Err(failure) => return Err(failure),
     }
-    body
+    body.sort_all_objects();
+    body[HOST_PROOF] = host_proof(password.trim_end(), &body.to_string()).into();
+    Ok(body)
 }

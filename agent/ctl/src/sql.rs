@@ -107,7 +107,9 @@ fn local_error(error: std::io::Error) -> Failure {
 }
 
 pub(crate) async fn open(client: &Client, args: &SqlArgs) -> Result<(), Failure> {
-    let ((member, engine), body) = (target(client, args.member.as_deref()).await?, args.host.sign(json!({}))?);
+    let ((member, engine), password) = (target(client, args.member.as_deref()).await?, args.host.admin_password()?);
+    let tunnel =
+        async |stream| member.tunnel("/sql", &host_access::sign(&member, json!({}), password.as_deref()).await?, stream).await;
     let dir =
         tempfile::Builder::new().prefix("regentctl").permissions(Permissions::from_mode(0o700)).tempdir().map_err(local_error)?;
     let (listener, mut command) =
@@ -119,7 +121,7 @@ pub(crate) async fn open(client: &Client, args: &SqlArgs) -> Result<(), Failure>
         (tokio::task::spawn_blocking(move || command.status()), FuturesUnordered::new(), None);
     let status = loop {
         tokio::select! {
-            Ok((stream, _)) = listener.accept() => tunnels.push(member.tunnel("/sql", &body, stream)),
+            Ok((stream, _)) = listener.accept() => tunnels.push(tunnel(stream)),
             Some(result) = tunnels.next() => refusal = result.err(),
             status = &mut exit => break status.unwrap_or_else(|error| Err(error.into())),
         }

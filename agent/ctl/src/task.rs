@@ -93,7 +93,7 @@ impl Runner {
 
     async fn run(&self, task: &Task, stdout: &mut dyn Write) -> Result<(), Failure> {
         let place = format!("{} ({})", self.member.name, self.member.host());
-        let body = crate::host_access::sign(json!(task), self.admin_password.as_deref());
+        let body = crate::host_access::sign(&self.client, json!(task), self.admin_password.as_deref()).await?;
         let stream = self.client.upgrade(regent_core::task::PATH, &body).await.map_err(|failure| match failure {
             Failure::Refused(message) if message.contains(regent_core::compat::NO_SUCH_PATH) => {
                 Failure::Refused(format!("the agent of {place} is too old for this: run `regent {}` on that host", task.command))

@@ -8,6 +8,7 @@
 //! No failover waits for any of this.
 
 mod api;
+mod challenges;
 mod change;
 pub(crate) mod defaults;
 mod drift;

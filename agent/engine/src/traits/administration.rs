@@ -67,6 +67,11 @@ pub trait Administration: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Some of the users' functions that a replica's applier would call with all privileges.
+    async fn applier_functions(&self, _deadline: Duration) -> Result<Vec<String>, EngineError> {
+        Ok(Vec::new())
+    }
+
     /// The logged tables of all databases, up to a limit. Empty unless the engine's log lacks their names.
     async fn relations(&self, _deadline: Duration) -> Result<Vec<Relation>, EngineError> {
         Ok(Vec::new())

@@ -1,17 +1,18 @@
 //! Serves the API's routine operations.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use regent_access::{HOST_PROOF, NamedToken, is_host_proof};
+use regent_access::{CHALLENGE, CHALLENGE_PATH, HOST_PROOF, NamedToken, is_host_proof};
 use regent_api::{ActError, Backend, ProxySessions};
 use regent_core::configuration::{Change, Configuration, MASK, Values, secret_id, section};
 use regent_core::operation::Kind;
 use regent_core::task::Task;
 use regent_core::{Reason, declared};
 use regent_engine::traits::Administration;
+use regent_node::clock;
 use regent_node::config::policy;
 use regent_node::state::sockets;
 use serde::de::DeserializeOwned;
@@ -20,6 +21,7 @@ use tokio::net::UnixStream;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use super::challenges::Challenges;
 use super::{change, drift, peer, requests, restart, settings, status};
 use crate::power_fencing::api as fencing;
 use crate::security::user_accounts;
@@ -35,6 +37,7 @@ pub(crate) struct OperationsApi {
     agent_runtime: Handle,
     /// Separate for reads and changes, so that viewers cannot keep an administrator out.
     permits: [Arc<Semaphore>; 2],
+    challenges: Mutex<Challenges>,
 }
 
 impl std::fmt::Debug for OperationsApi {
@@ -88,7 +91,12 @@ impl OperationsApi {
     /// Call it on the agent's own runtime.
     pub(crate) fn new(shared: &Arc<Shared>, backend: Arc<dyn Backend>) -> Self {
         let permits = [REQUESTS_MAX; 2].map(|count| Arc::new(Semaphore::new(count)));
-        Self { shared: Arc::clone(shared), backend, agent_runtime: Handle::current(), permits }
+        let challenges = Mutex::new(Challenges::new(regent_node::random::uuid()));
+        Self { shared: Arc::clone(shared), backend, agent_runtime: Handle::current(), permits, challenges }
+    }
+
+    fn challenges(&self) -> MutexGuard<'_, Challenges> {
+        self.challenges.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs `work` to its end, even if the caller disconnects.
@@ -109,9 +117,13 @@ impl OperationsApi {
     /// account is a superuser, so such a caller gains nothing from a parameter that runs a command.
     fn take_host_proof(&self, body: &mut Value) -> bool {
         let proof = body.as_object_mut().and_then(|fields| fields.remove(HOST_PROOF));
-        let (Some(Value::String(proof)), Some(engine)) = (proof, &self.shared.operations.engine) else { return false };
         body.sort_all_objects();
-        is_host_proof(engine.password_rotation().current_passwords()[0].reveal(), &body.to_string(), &proof)
+        let signed = body.to_string();
+        // Earlier releases of `regentctl` send no challenge. Neither does the controller, which always uses TLS.
+        let challenge = body.as_object_mut().and_then(|fields| fields.remove(CHALLENGE));
+        let (Some(Value::String(proof)), Some(engine)) = (proof, &self.shared.operations.engine) else { return false };
+        is_host_proof(engine.password_rotation().current_passwords()[0].reveal(), &signed, &proof)
+            && challenge.is_none_or(|text| self.challenges().redeem(text.as_str().unwrap_or_default(), clock::now().raw))
     }
 
     fn administration(&self) -> Result<&dyn Administration, ActError> {
@@ -143,6 +155,7 @@ impl regent_api::Operations for OperationsApi {
                 let settings = shared.state().settings.to_values(shared.operations.host_files.engine);
                 Ok(self.with_configuration(|configuration| describe_configuration(configuration, &settings)))
             }
+            CHALLENGE_PATH => Ok(json!({ CHALLENGE: self.challenges().issue(clock::now().raw) })),
             "/operations" => self.on_agent_runtime(false, Box::pin(async move { requests::list(&shared).await })).await,
             "/restart" => Ok(restart::describe(&shared.state().operations.restart)),
             "/fencing" => self.on_agent_runtime(false, Box::pin(async move { Ok(fencing::status(&shared).await) })).await,
@@ -157,7 +170,11 @@ impl regent_api::Operations for OperationsApi {
                 let report = async move {
                     let presence = peer::presence(&shared).await;
                     let members = status::of_all(&shared, &presence, 0, true).await;
-                    Ok(drift::report(shared.operations.host_files.engine, presence.newest_version, &members))
+                    let mut report = drift::report(shared.operations.host_files.engine, presence.newest_version, &members);
+                    if let Some(server) = shared.operations.administration() {
+                        report["applier_functions"] = json!(server.applier_functions(SQL_TIMEOUT).await.ok());
+                    }
+                    Ok(report)
                 };
                 self.on_agent_runtime(false, Box::pin(report)).await
             }
