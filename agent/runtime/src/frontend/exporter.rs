@@ -6,16 +6,20 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use anyhow::Context as _;
+use http_body_util::{Either, Full};
+use hyper::body::{Bytes, Incoming};
+use hyper::header::HOST;
+use hyper::service::service_fn;
+use hyper::{Method, Response, StatusCode};
+use hyper_util::rt::TokioIo;
 use regent_connlimit::{Eviction, Limiter, Limits, Slot};
 use regent_core::pod_env;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 const LIMITS: Limits = Limits { all: 32, each: 8, yields: Eviction::Oldest };
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(60);
-const REQUEST_BYTES_MAX: u64 = 16 << 10;
+const REQUEST_BYTES_MAX: usize = 16 << 10;
 
 /// Does nothing unless the pod has an exporter. A failure is only logged, because the database does not depend on its metrics.
 pub(crate) async fn serve(host: IpAddr) {
@@ -41,17 +45,26 @@ pub(crate) async fn serve(host: IpAddr) {
     }
 }
 
-async fn answer(mut client: TcpStream, slot: &Slot, exporter_port: u16) -> anyhow::Result<()> {
-    let mut lines = BufReader::new((&mut client).take(REQUEST_BYTES_MAX)).lines();
-    let request = lines.next_line().await?.context("no request")?;
-    while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
-    slot.set_active();
-    if request.split(' ').take(2).ne(["GET", "/metrics"]) {
-        return Ok(client.write_all(b"HTTP/1.0 404 Not Found\r\n\r\nOnly /metrics is served, without parameters.\n").await?);
-    }
-    let Ok(mut exporter) = TcpStream::connect((Ipv4Addr::LOCALHOST, exporter_port)).await else {
-        return Ok(client.write_all(b"HTTP/1.0 502 Bad Gateway\r\n\r\nThe exporter is not running.\n").await?);
-    };
-    exporter.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-    Ok(tokio::io::copy(&mut exporter, &mut client).await.map(drop)?)
+async fn answer(client: TcpStream, slot: &Slot, exporter_port: u16) -> hyper::Result<()> {
+    let service = service_fn(async |request: hyper::Request<Incoming>| {
+        slot.set_active();
+        let text = |status, text: &'static str| Response::builder().status(status).body(Either::Right(Full::<Bytes>::from(text)));
+        if request.method() != Method::GET || request.uri().path() != "/metrics" || request.uri().query().is_some() {
+            return text(StatusCode::NOT_FOUND, "Only /metrics is served, without parameters.\n");
+        }
+        match scrape(exporter_port).await {
+            Ok(metrics) => Ok(metrics.map(Either::Left)),
+            Err(_) => text(StatusCode::BAD_GATEWAY, "The exporter is not running.\n"),
+        }
+    });
+    let mut server = hyper::server::conn::http1::Builder::new();
+    server.keep_alive(false).max_buf_size(REQUEST_BYTES_MAX).serve_connection(TokioIo::new(client), service).await
+}
+
+/// The body is streamed, because an exporter's output grows with the number of tables.
+async fn scrape(port: u16) -> anyhow::Result<Response<Incoming>> {
+    let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(timeout(SCRAPE_TIMEOUT, connection));
+    Ok(sender.send_request(hyper::Request::get("/metrics").header(HOST, "localhost").body(String::new())?).await?)
 }
