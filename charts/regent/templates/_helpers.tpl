@@ -129,3 +129,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
   resources: [events]
   verbs: [create, patch]
 {{- end }}
+
+{{- /* CEL that holds if an object has only the fields of its schema, at any depth. Takes a list: the object's path and the schema. */}}
+{{- define "regent.hasKnownFields" -}}
+{{- $path := first . }}
+{{- $fields := (last .).properties -}}
+{{ $path }}.all(field, field in {{ keys $fields | sortAlpha | toJson }})
+{{- range $name, $field := $fields }}
+{{- if and $field.properties (not (get $field "x-kubernetes-preserve-unknown-fields")) }} && (!has({{ $path }}.{{ $name }}) || {{ include "regent.hasKnownFields" (list (printf "%s.%s" $path $name) $field) }})
+{{- end }}
+{{- end }}
+{{- end }}

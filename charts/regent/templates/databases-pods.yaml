@@ -49,11 +49,18 @@ spec:
         {{- end }}
         {{- with $list.custom }} ||
         change.key.matches('^[a-z0-9_]+[.]') && change.value.matches('^(?:{{ . }})$') &&
-        !change.key.matches('^(loose_)*({{ replace " " "|" $list.extensions }})[.]')
+        !change.key.matches('^(loose_)*({{ replace " " "|" $list.extensions }})[.]|[._]({{ replace " " "|" $list.not_custom }})$')
         {{- end }})).map(change, change.name) :
         {{- end }}
         variables.changes.map(change, change.name)
   validations:
+    # Helm upgrades the CRD before this policy, so for a moment a newer release's restricted fields meet the older rules.
+    - expression: >-
+        {{- $crd := .Files.Get "files/kinds.json" | splitList "\n---\n" | first | fromJson }}
+        {{ include "regent.hasKnownFields" (list "object.spec" (first $crd.spec.versions).schema.openAPIV3Schema.properties.spec) }}
+        || variables.free
+      message: the spec has a field that this release of the chart does not know. Try again when `helm upgrade` has ended
+      reason: Forbidden
     # The old value counts too: it may name an encryption key or client authentication rules.
     - expression: >-
         variables.pod == variables.oldPod || [variables.pod, variables.oldPod].all(pod,

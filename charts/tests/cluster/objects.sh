@@ -207,7 +207,8 @@ done
 # sets ENGINE SETTINGS
 sets() { as regent-edit POST "$kinds/databases?$dry" "$(thing regent.dev/v1alpha1 Database more ",\"spec\":{\"engine\":\"$1\",\"settings\":{$2}}")"; }
 for own in 'mysql "mandatory_roles":"app_owner"' 'mysql "Loose-activate-all-roles-on-login":"ON"' 'mysql "mandatory_r":"app_owner"' \
-  'mariadb "skip_log_bin_trust_function_creators":"OFF"' 'mariadb "plugin_load_add":"handlersocket"' 'postgres "plperl.on_init":"1"'; do
+  'mariadb "skip_log_bin_trust_function_creators":"OFF"' 'mariadb "plugin_load_add":"handlersocket"' 'postgres "plperl.on_init":"1"' \
+  'postgres "unknown.Pre-Command":"id"'; do
   refused "an editor may not set $own" "not on the allow list" sets "${own%% *}" "${own#* }"
 done
 allowed "an editor sets fractions, lists and character sets" sets mysql \
@@ -215,6 +216,11 @@ allowed "an editor sets fractions, lists and character sets" sets mysql \
 allowed "time zones, and an application's parameters" sets postgres '"TimeZone":"Europe/Berlin","app.tenant":"7"'
 allowed "an administrator may set it" asks admin '"settings":{"archive_command":"/bin/true"}'
 allowed "an editor sets other parameters, and loads the image's libraries" asks regent-edit '"settings":{"work_mem":"8MB","shared_preload_libraries":"pg_stat_statements,auto_explain"}'
+newer='"path":"/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/proxy/properties/newer"'
+kubectl patch crd databases.regent.dev --type json -p "[{\"op\":\"add\",$newer,\"value\":{\"type\":\"string\"}}]" >/dev/null
+eventually not asks regent-edit '"proxy":{"newer":"x"}' >/dev/null || true
+refused "nor a field that precedes its policy" "does not know" asks regent-edit '"proxy":{"newer":"x"}'
+kubectl patch crd databases.regent.dev --type json -p "[{\"op\":\"remove\",$newer}]" >/dev/null
 refused "an editor may not choose the image" "another image" asks regent-edit '"image":"example.org/any"'
 refused "nor that of the proxy" "proxy.image requires" asks regent-edit '"proxy":{"image":"example.org/any:1"}'
 allowed "an administrator chooses it" asks admin '"proxy":{"image":"example.org/any:1"}'

@@ -79,6 +79,10 @@ extensions: >-
   pg_partman_bgw pg_prewarm pg_stat_statements pg_trgm pgaudit pgcrypto pglogical pgsodium pgtle pljava plperl plpgsql plpython
   plr plrust pltcl plv8 postgis postgres_fdw regent sepgsql set_user spock supautils timescaledb vault
 custom: '([-+=,:%A-Za-z0-9_ ]|[.][0-9])*'
+# It may still be an unknown extension's. With these last words, even a plain value could name a program or a file.
+not_custom: >-
+  basename cmd command dir directories directory file filename hook host init libraries library options path proc program provider
+  script socket
 
 # Reviewed, and managed by Regent or not for everyone. Only the test reads this list, because an unlisted name is restricted too.
 restricted: >-

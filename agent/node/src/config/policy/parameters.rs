@@ -14,6 +14,7 @@ pub(super) struct AllowList {
     limited: BTreeMap<String, String>,
     extensions: String,
     custom: Option<String>,
+    not_custom: String,
 }
 
 impl AllowList {
@@ -40,13 +41,18 @@ impl AllowList {
 
     /// Whether the parameter is allowed only because it seems to be an application's own.
     pub(super) fn is_custom(&self, name: &str) -> bool {
-        let is_extension = |prefix: &str| self.extensions.split_whitespace().any(|extension| extension == prefix);
-        self.custom.is_some() && name.split_once('.').is_some_and(|(prefix, _)| !is_extension(prefix)) && !self.is_ordinary(name)
+        let Some((prefix, _)) = name.split_once('.').filter(|_| self.custom.is_some()) else { return false };
+        let last_word = name.rsplit(['.', '_']).next().unwrap_or_default();
+        !lists(&self.extensions, prefix) && !lists(&self.not_custom, last_word) && !self.is_ordinary(name)
     }
 
     fn is_ordinary(&self, name: &str) -> bool {
-        self.ordinary.split_whitespace().any(|ordinary| ordinary == name)
+        lists(&self.ordinary, name)
     }
+}
+
+fn lists(words: &str, word: &str) -> bool {
+    words.split_whitespace().any(|each| each == word)
 }
 
 #[cfg(test)]
@@ -63,7 +69,13 @@ mod tests {
 
     #[test]
     fn parameters_that_grant_something_are_refused_in_every_spelling() {
-        let postgres = ["Archive-Command=id", "shared_preload_libraries=/tmp/own.so", "plperl.on_init=1", "own.hook=$(id)"];
+        let postgres = [
+            "Archive-Command=id",
+            "shared_preload_libraries=/tmp/own.so",
+            "plperl.on_init=1",
+            "own.x=$(id)",
+            "own.pre_command=id",
+        ];
         let mysql = ["mandatory_roles=root", "LOOSE-activate-all-roles-on-login=ON", "mandatory_r=root", "log_raw=ON", "a.b=1"];
         let mariadb = [
             "loose_proxy_protocol_networks=localhost",
