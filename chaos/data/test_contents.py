@@ -71,6 +71,6 @@ def test_drill_that_compares_nothing_does_not_count_as_passed(cluster):
     cluster.start()
     wait_for_status(cluster, "the drill's caveat", lambda seen: seen.get("drill_not_compared"))
     assert "compared no rows" in cluster.ctl("backup", "status")
-    assert "compared no rows" in cluster.ctl("doctor", "-o", "json")
+    assert "compared no rows" in error_of(lambda: cluster.ctl("doctor"))
     assert "The drill passed" in drill(cluster)
     wait_for_status(cluster, "the next drill", lambda seen: "drill_not_compared" not in seen)

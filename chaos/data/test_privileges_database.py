@@ -118,8 +118,10 @@ def test_the_applier_runs_nothing_of_an_application_by_default():
             opt_out, warning = ("config", "set", "parameters.log_bin_trust_function_creators=ON"), "CREATE ROUTINE"
             assert warning not in doctor(cluster) and "HostAccessNeeded" in error_of(lambda: cluster.ctl(*opt_out))
             cluster.ctl(*opt_out, f"--admin-password-file={SECRET}")
-            as_app(cluster.db).sql("CREATE FUNCTION one() RETURNS int RETURN 1")
+            as_app(cluster.db).sql("CREATE FUNCTION one() RETURNS int DETERMINISTIC RETURN 1")
             assert warning in doctor(cluster)
+            cluster.ctl("config", "set", "parameters.log_bin_trust_function_creators=OFF")
+            assert "app.one" in doctor(cluster)
 
 
 def doctor(cluster):
@@ -186,6 +188,29 @@ def test_a_superusers_partition_is_not_attached_with_the_functions_of_its_parent
 
 
 @pytest.mark.engines("postgres")
+def test_a_superusers_table_does_not_run_an_applications_function(shop):
+    shop.db.sql("SET ROLE NONE; CREATE DATABASE lending OWNER app")
+    as_app(shop.db).sql("CREATE FUNCTION key(n int) RETURNS int IMMUTABLE RETURN n", "lending")
+    as_app(shop.db).sql("CREATE DOMAIN code AS int CHECK (key(VALUE) > 0); CREATE TYPE pair AS (a code, b code[])", "lending")
+    shop.db.sql("CREATE VIEW harmless AS SELECT key(1); CREATE TABLE kept (n int DEFAULT key(1))", "lending")
+    shop.restore(f"--at={shop.archived()}", "--only=lending", "--as=lending_copy")
+    shop.db.sql("CREATE TABLE indexed (n int); CREATE INDEX ON indexed (key(n)); INSERT INTO indexed VALUES (1)", "lending")
+    assert "a superuser" in error_of(lambda: shop.restore(f"--at={shop.archived()}", "--only=lending"))
+    error_of(lambda: shop.ctl("verify", "--wait", "3m"))
+    assert "an ordinary role owns a function" in error_of(lambda: shop.ctl("verify")) + shop.ctl("verify")
+    shop.db.sql("DROP TABLE indexed", "lending")
+
+
+@pytest.mark.engines("postgres")
+def test_a_grant_to_a_former_login_of_the_checks_does_not_stop_them(shop):
+    shop.db.sql("SET ROLE NONE; CREATE ROLE regent_check_1; CREATE ROLE newcomer; GRANT CONNECT ON DATABASE app TO newcomer")
+    as_app(shop.db).sql("GRANT SELECT ON orders TO regent_check_1")
+    shop.db.sql("SET ROLE NONE; CREATE TABLE new_orders AS SELECT 1 AS n; ALTER TABLE new_orders OWNER TO newcomer")
+    assert_verified(shop)
+    shop.db.sql("SET ROLE NONE; DROP TABLE new_orders")
+
+
+@pytest.mark.engines("postgres")
 def test_the_copy_of_a_table_in_a_private_schema_is_private(shop):
     shop.db.sql("SET ROLE NONE; CREATE ROLE auditor; GRANT USAGE ON SCHEMA folded TO auditor")
     shop.restore(f"--at={shop.archived()}", "--only=app.folded.lines")
@@ -249,8 +274,7 @@ def test_online_migration(source, row_security):
         cluster.config["move_in"] = source.migration() | ({"logical": True} if POSTGRES else {})
         if POSTGRES:
             as_app(source.db).sql(f"ALTER TABLE orders {row_security} ROW LEVEL SECURITY")
-            # Where the subscription needs a role of its own, that role has the privileges of all ordinary owners.
-            source.db.sql("ALTER TABLE ledger OWNER TO postgres")
+            source.db.sql("ALTER TABLE ledger OWNER TO app")
         impose_settings(source.db)
         cluster.first.regent("move-in")
         cluster.first.start()
@@ -259,6 +283,16 @@ def test_online_migration(source, row_security):
         assert not fired(source.home, source.db)
         cut_over(cluster)
         assert as_app(cluster.db).sql("SELECT count(*) FROM seen") == "4"
+        assert_none_fired(cluster)
+
+
+@pytest.mark.engines("postgres")
+def test_a_migration_does_not_apply_rows_with_one_role_for_several_owners(source):
+    with Cluster(backups=False) as cluster:
+        cluster.config["move_in"] = source.migration() | {"logical": True}
+        source.db.sql("ALTER TABLE orders FORCE ROW LEVEL SECURITY; ALTER TABLE ledger OWNER TO postgres")
+        cluster.first.start()
+        wait_for("the refusal", lambda: "give the tables one owner" in cluster.ctl("list", "-o", "json"), 150, pause=2)
         assert_none_fired(cluster)
 
 

@@ -197,7 +197,7 @@ def test_grants_in_an_unsigned_configuration_need_a_choice():
     name = RESTRICTED.partition("=")[0]
     run("db1", "umask 077; grep -o 'age1.*' backup.key >public.key")
     run("db1", "regentctl config set --from-file backup.key=public.key")
-    run("db3", f"! {dry_run}", f"…--unsigned keep…parameters.{name}…", poll=True)
+    run("db3", f"! {dry_run}", f"…--unsigned keep…\nparameters.{name} …", poll=True)
     run("db3", f"{dry_run} --unsigned skip", f"…Not restored: parameters.{name}…")
     run("db1", "regentctl config set --from-file backup.key=backup.key")
     run("db3", dry_run, poll=True)

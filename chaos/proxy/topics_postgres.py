@@ -33,6 +33,7 @@ DATABASES = {
         CREATE FUNCTION last_number() RETURNS int8 LANGUAGE plpgsql AS
             $$BEGIN RETURN currval('numbers'); EXCEPTION WHEN OTHERS THEN RETURN NULL; END$$;
         CREATE FUNCTION equate(v text) RETURNS text RETURN set_config('transform_null_equals', v, false);""",
+    "escapes": r"CREATE FUNCTION hide() RETURNS void LANGUAGE plpgsql AS $$BEGIN DO E'BEGIN \x53ET hidden.x = 1; END'; END$$;",
 }
 SCHEMA = "CREATE ROLE reader ROLE app;" + "".join(
     f"{'' if name == 'app' else f'CREATE DATABASE {name};'}\n\\c {name}\n{_COMMON}{own}" for name, own in DATABASES.items()
@@ -164,6 +165,11 @@ def prepared_out_of_sight(random: Random) -> Part:
         Part([Prepare("p", "SELECT 1 = NULL"), "SELECT equate('on')"], [Execute("p")], {"dbname": "programs"}),
     ]
     return random.choice(parts)
+
+
+@hard
+def block_with_escapes(_: Random) -> Part:
+    return Part(["SELECT hide()"], ["SHOW hidden.x"], {"dbname": "escapes"})
 
 
 @hard

@@ -18,6 +18,8 @@ pub(crate) struct Report {
     /// By parameter, then by member.
     parameters: BTreeMap<String, BTreeMap<String, Parameter>>,
     pub(crate) drift: Vec<Drift>,
+    /// `None` if they are unknown.
+    pub(crate) applier_functions: Option<Vec<String>>,
 }
 
 #[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]

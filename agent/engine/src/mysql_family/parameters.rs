@@ -48,6 +48,9 @@ const MYSQL_VARIABLES: &str = "SELECT variable_name AS name, g.variable_value AS
     JOIN performance_schema.variables_info USING (variable_name) LEFT JOIN performance_schema.persisted_variables p USING (variable_name)";
 const MARIADB_VARIABLES: &str = "SELECT variable_name AS name, global_value AS value, global_value_origin = 'SQL' AS assigned \
     FROM information_schema.system_variables WHERE variable_scope <> 'SESSION ONLY'";
+/// MariaDB calls no other function while it creates a view.
+const DETERMINISTIC_FUNCTIONS: &str = "SELECT CONCAT(db, '.', name) AS name FROM mysql.proc WHERE db NOT IN ('mysql', 'sys') \
+    AND (type = 'FUNCTION' AND is_deterministic = 'YES' OR type = 'PACKAGE BODY') ORDER BY 1 LIMIT 5";
 
 pub(crate) struct Administrator {
     pub(crate) kind: EngineKind,
@@ -200,6 +203,15 @@ impl Administration for Administrator {
             !(variable.set_at_runtime || variable.persisted.is_some()) || server_settings::check(self.kind, name).is_ok()
         });
         Ok(variables)
+    }
+
+    async fn applier_functions(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        if self.kind != EngineKind::Mariadb {
+            return Ok(Vec::new());
+        }
+        let call = Call::new("list the stored functions", deadline);
+        let rows = self.target.connect(&call).await?.rows(&call, DETERMINISTIC_FUNCTIONS).await?;
+        Ok(rows.iter().map(|row| row.text("name").to_owned()).collect())
     }
 
     async fn kill_session(&self, id: u64, deadline: Duration) -> Result<bool, EngineError> {

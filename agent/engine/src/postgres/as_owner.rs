@@ -15,14 +15,18 @@ pub(super) use toc::{Id, Ids, PG_CLASS_OID};
 use super::session::SessionGuard;
 use crate::error::EngineError;
 
-/// The relations with an expression that names a function, operator or domain of an ordinary role: in a column, a key, or an
-/// object that belongs to the relation. The relation's own statistics objects are listed too.
-pub(super) const WITH_USERS_CODE: &str = "WITH code (classid, objid) AS (SELECT classid, objid FROM pg_depend d \
-        JOIN (SELECT tableoid, oid, proowner FROM pg_proc UNION ALL SELECT tableoid, oid, oprowner FROM pg_operator \
-            UNION ALL SELECT tableoid, oid, typowner FROM pg_type WHERE typtype = 'd' OR typelem IN \
-            (SELECT oid FROM pg_type WHERE typtype = 'd')) used (catalog, id, owner) ON (refclassid, refobjid) = (catalog, id) \
-        JOIN pg_roles r ON r.oid = owner WHERE NOT rolsuper) \
-    TABLE code UNION SELECT refclassid, refobjid FROM pg_depend JOIN code USING (classid, objid) WHERE deptype IN ('a', 'i')";
+/// A query for the relations with an expression that names a function, operator or domain of an ordinary role: in a column, a key,
+/// or an object that belongs to the relation. Such objects are listed too. Only the objects `d` that meet `condition` count.
+pub(super) fn with_users_code_sql(condition: &str) -> String {
+    format!(
+        "WITH code (classid, objid) AS (SELECT classid, objid FROM pg_depend d \
+            JOIN (SELECT tableoid, oid, proowner FROM pg_proc UNION ALL SELECT tableoid, oid, oprowner FROM pg_operator \
+                UNION ALL SELECT tableoid, oid, typowner FROM pg_type WHERE typtype = 'd' OR typelem IN \
+                (SELECT oid FROM pg_type WHERE typtype = 'd')) used (catalog, id, owner) ON (refclassid, refobjid) = (catalog, id) \
+            JOIN pg_roles r ON r.oid = owner WHERE NOT rolsuper AND {condition}) \
+        TABLE code UNION SELECT refclassid, refobjid FROM pg_depend JOIN code USING (classid, objid) WHERE deptype IN ('a', 'i')"
+    )
+}
 
 /// Makes the relation's owner the owner of the temporary function that [`read`] creates. The temporary view refers to the
 /// relation by OID, so a rename cannot substitute another relation before the read.

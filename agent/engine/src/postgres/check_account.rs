@@ -21,6 +21,14 @@ const OWNER: &str = "pg_roles o WHERE o.oid = CASE c.relowner WHEN 'pg_database_
 const FOREIGN_POLICIES: &str = "SELECT FROM pg_class c WHERE relrowsecurity AND NOT pg_has_role(relowner, 'USAGE') \
     AND has_any_column_privilege(c.oid, 'SELECT')";
 
+/// An ordinary role's function or operator that the planner would call for the relation `c`.
+const USERS_CODE: &str = "SELECT FROM pg_depend part JOIN pg_depend used USING (classid, objid) \
+    JOIN pg_roles r ON r.oid = CASE used.refclassid WHEN 'pg_proc'::regclass THEN (SELECT proowner FROM pg_proc WHERE oid = used.refobjid) \
+        WHEN 'pg_operator'::regclass THEN (SELECT oprowner FROM pg_operator WHERE oid = used.refobjid) END \
+    WHERE part.refclassid = 'pg_class'::regclass AND part.refobjid = c.oid AND NOT r.rolsuper \
+    AND (part.classid = 'pg_statistic_ext'::regclass OR part.classid = 'pg_class'::regclass \
+        AND part.objid IN (SELECT indexrelid FROM pg_index WHERE indrelid = c.oid))";
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Login {
     /// The OID and name of the role whose tables it reads. `None` reads all tables, and is used for those of superusers.
@@ -51,14 +59,20 @@ impl Login {
     /// Fails if reading the table would lend its functions a privilege. Its name may be another table's by now.
     pub(super) fn guard_sql(&self, table: &str) -> String {
         let is_owner = self.owner.as_ref().map_or_else(|| "rolsuper".to_owned(), |(oid, _)| format!("o.oid = '{oid}'"));
-        let is_contained = if self.bypasses_policies { format!("NOT EXISTS ({FOREIGN_POLICIES})") } else { "true".to_owned() };
+        let (lent, problem) = match self {
+            Self { owner: None, .. } => (USERS_CODE, "a superuser owns it, but an ordinary role owns a function in its indexes"),
+            Self { bypasses_policies: true, .. } => {
+                (FOREIGN_POLICIES, "it forces row security, and its owner is subject to the policies of other tables")
+            }
+            _ => ("SELECT WHERE false", "unused"),
+        };
         // A failing cast is the way to raise an error without PL/pgSQL, which a database may have revoked.
         let require =
             |condition: &str, problem: &str| format!("(CASE WHEN {condition} THEN '1' ELSE '{problem}' END || '')::int");
         format!(
             "SELECT {}, {} FROM pg_class c WHERE c.oid = {}::regclass",
             require(&format!("EXISTS (SELECT FROM {OWNER} AND {is_owner})"), "its owner has changed"),
-            require(&is_contained, "it forces row security, and its owner is subject to the policies of other tables"),
+            require(&format!("NOT EXISTS ({lent})"), problem),
             literal(table)
         )
     }
@@ -87,7 +101,8 @@ impl Login {
     }
 
     /// SQL that creates the role. It first drops any existing role of that name, because the user who created that role could be a
-    /// member of it and would gain its privileges. It also drops the logins of owners that are gone.
+    /// member of it and would gain its privileges. It also drops the logins of owners that are gone. Any user can prevent
+    /// a drop by a grant in another database, so such a role is locked and renamed instead.
     fn create_sql(&self, password: &str) -> String {
         let (name, password) = (self.name(), verifier(password));
         let create = match &self.owner {
@@ -100,7 +115,9 @@ impl Login {
         format!(
             "DO $$ DECLARE old name; BEGIN FOR old IN SELECT rolname FROM pg_roles WHERE rolname = '{name}' OR rolname ~ '{NAMES}' \
              AND rolname <> '{ACCOUNT}' AND split_part(rolname, '_', 3) NOT IN (SELECT oid::text FROM pg_roles) \
-             LOOP EXECUTE format('DROP OWNED BY %1$I; DROP ROLE %1$I', old); END LOOP; END $$; {create}; \
+             LOOP BEGIN EXECUTE format('DROP OWNED BY %1$I; DROP ROLE %1$I', old); EXCEPTION WHEN dependent_objects_still_exist THEN \
+             EXECUTE format('ALTER ROLE %1$I NOLOGIN; ALTER ROLE %1$I RENAME TO regent_unused_%2$s', old, \
+             (SELECT oid FROM pg_roles WHERE rolname = old)); END; END LOOP; END $$; {create}; \
              ALTER ROLE {name} SET lc_messages = 'C'; ALTER ROLE {name} SET log_statement = 'none'; \
              ALTER ROLE {name} SET log_min_duration_statement = -1; {}",
             skip_login_triggers_sql(&name)

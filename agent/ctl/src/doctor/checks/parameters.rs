@@ -1,8 +1,8 @@
 //! Checks for drift: differences between desired and running parameters, and between members.
 
-use regent_core::EngineKind;
 use regent_core::server_settings::TRUST_FUNCTION_CREATORS;
 use regent_core::view::ClusterView;
+use regent_core::{EngineKind, Reason};
 
 use super::Verdicts;
 use crate::doctor::facts::{Facts, Missing};
@@ -41,10 +41,21 @@ pub(super) fn check_drift(facts: &Facts, _: &ClusterView) -> Verdicts {
 }
 
 pub(super) fn check_function_creators(facts: &Facts, view: &ClusterView) -> Verdicts {
-    let is_open = view.engine == Some(EngineKind::Mariadb)
-        && facts.parameters.as_ref().is_ok_and(|report| !report.is_off(TRUST_FUNCTION_CREATORS));
-    let message = "an account with CREATE ROUTINE can run its functions with all privileges on the replicas";
-    let remedy = "Unless applications create functions or triggers, run \
-        `regentctl config set parameters.log_bin_trust_function_creators=OFF`. See docs/security/accounts.md.";
-    Ok(is_open.then(|| warning(message, remedy)).into_iter().collect())
+    let (Some(EngineKind::Mariadb), Ok(report)) = (view.engine, &facts.parameters) else { return Ok(Vec::new()) };
+    Ok(match report.applier_functions.as_deref() {
+        _ if !report.is_off(TRUST_FUNCTION_CREATORS) => vec![warning(
+            "an account with CREATE ROUTINE can run its functions with all privileges on the replicas",
+            "Unless applications create functions or triggers, run \
+             `regentctl config set parameters.log_bin_trust_function_creators=OFF`. See docs/security/accounts.md.",
+        )],
+        None => vec![unknown("not checked: the stored functions", "Start or upgrade the members, and run doctor again.")],
+        Some([]) => Vec::new(),
+        Some(functions) => vec![warning(
+            format!(
+                "a new view can run existing functions with all privileges on the replicas: {}",
+                Reason::escape(&functions.join(", "))
+            ),
+            "Review them and what they call, or create them again as NOT DETERMINISTIC. See docs/security/accounts.md.",
+        )],
+    })
 }

@@ -13,9 +13,21 @@ pub(super) fn lines(sql: &str, sql_mode: &str) -> String {
         return format!("EXECUTE IMMEDIATE x'{}';", hex::encode(sql));
     }
     let sql = for_client(sql, has_mode("ANSI_QUOTES"), !has_mode("NO_BACKSLASH_ESCAPES"));
-    let numbered = (0..=sql.len()).map(|number| format!(";;{number};"));
-    let delimiter = [";;".to_owned()].into_iter().chain(numbered).find(|each| !sql.contains(each)).unwrap_or_default();
+    let delimiter = delimiter(&sql);
     format!("DELIMITER {delimiter}\n{sql}\n{delimiter}\nDELIMITER ;")
+}
+
+/// `;;`, or else the first of `;;0;`, `;;1;` and so on that `sql` lacks.
+fn delimiter(sql: &str) -> String {
+    if !sql.contains(";;") {
+        return ";;".to_owned();
+    }
+    // Each number takes at least two bytes, so one of these is free.
+    let mut is_taken = vec![false; sql.len() / 2 + 1];
+    for number in sql.split(';').filter_map(|part| part.parse::<usize>().ok()) {
+        is_taken.get_mut(number).into_iter().for_each(|is_taken| *is_taken = true);
+    }
+    format!(";;{};", is_taken.iter().take_while(|is_taken| **is_taken).count())
 }
 
 /// Rewrites the two forms that the client reads differently: a backslash in a name in double quotes, and a hint that it would read
@@ -61,6 +73,7 @@ mod tests {
     fn text_that_the_client_would_split_or_run_is_protected() {
         assert_eq!(lines("DO 1", "MSSQL"), "EXECUTE IMMEDIATE x'444f2031';");
         assert_eq!(lines("DO ';;0;'", ""), "DELIMITER ;;1;\nDO ';;0;'\n;;1;\nDELIMITER ;");
+        assert_eq!(delimiter(&(0..200_000).map(|number| format!(";;{number}")).collect::<String>()), ";;200000;");
         assert_eq!(for_client(r#"SELECT '"' "a""\", "b" -- ""#, true, true), r#"SELECT '"' `a"\`, "b" -- ""#);
         assert_eq!(for_client(r"SELECT /*+ \! id */ /*+ BKA(`t`) */ 1", false, true), r"SELECT /* + \! id */ /*+ BKA(`t`) */ 1");
     }

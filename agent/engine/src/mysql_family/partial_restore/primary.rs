@@ -175,8 +175,6 @@ impl Primary {
         Ok(())
     }
 
-    /// Runs `sql`, or fails if the server is read-only. Without this check, the agent's account could write to a demoted MariaDB
-    /// primary and make it diverge.
     /// Creates and takes out the programs that need `SUPER` here, which the loader must not have. Creating them runs no user's
     /// code. Returns those that the server refused.
     pub(super) async fn create_privileged(&mut self, all: &mut Vec<Program>) -> Result<Vec<(Program, EngineError)>, EngineError> {
@@ -194,6 +192,8 @@ impl Primary {
         Ok(refused)
     }
 
+    /// Runs `sql`, or fails if the server is read-only. Without this check, the agent's account could write to a demoted MariaDB
+    /// primary and make it diverge.
     pub(super) async fn run_if_primary(&mut self, sql: &str) -> Result<(), EngineError> {
         self.require_primary().await?;
         Ok(self.session.run(&statement_call(), sql).await?)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use regent_supervisor::protocol::{FileContent, Tool};
 
 use super::toc::{Batch, Entry, Owners, Toc};
-use super::{OwnerLogin, WITH_USERS_CODE, drop_roles};
+use super::{OwnerLogin, drop_roles, with_users_code_sql};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::postgres::directory::run_tool;
@@ -35,6 +35,13 @@ const OWNERS_SQL: &str = "\
     JOIN pg_database d ON datname = current_database() \
     JOIN pg_roles r ON r.oid = CASE roleid WHEN to_regrole('pg_database_owner')::oid THEN datdba ELSE roleid END \
     WHERE objid >= 16384";
+
+/// Whether loading runs the expressions of the object `d`. It only stores those of functions, defaults, triggers, policies and views.
+const RUNS_IN_LOAD: &str = "CASE d.classid WHEN 'pg_class'::regclass THEN (SELECT relkind NOT IN ('v', 'c', 'f') FROM pg_class WHERE oid = d.objid) \
+    WHEN 'pg_rewrite'::regclass THEN (SELECT relkind = 'm' FROM pg_rewrite w JOIN pg_class c ON c.oid = ev_class WHERE w.oid = d.objid) \
+    WHEN 'pg_attrdef'::regclass THEN (SELECT attgenerated <> '' FROM pg_attrdef a \
+        JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE a.oid = d.objid) \
+    ELSE d.classid IN ('pg_constraint'::regclass, 'pg_statistic_ext'::regclass) END";
 
 /// A checksum of the names of relations, functions and types. [`Archive::restore_as_owner`] appends a condition on `owner`.
 const NAMES_FINGERPRINT: &str = "SELECT sum(hashtextextended(concat(oid, ' ', name) COLLATE \"C\", 0))::text AS fingerprint FROM ( \
@@ -116,17 +123,20 @@ impl<'a> Archive<'a> {
         Ok(())
     }
 
-    /// Linking the tables of two owners takes the privileges of both, which the functions of one must not get.
+    /// An ordinary role's functions must get neither a superuser's privileges, nor those of two owners whose tables are linked.
     async fn refuse_shared_code(
         &self,
         source: &mut SessionGuard<'_>,
         entries: &[&Entry],
         owners: &Owners,
     ) -> Result<(), EngineError> {
-        let rows = source.rows(WITH_USERS_CODE).await?;
+        let rows = source.rows(&with_users_code_sql(RUNS_IN_LOAD)).await?;
         let with_code = rows.iter().map(|row| ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into()).collect();
         self.toc.shared_code(entries, owners, &with_code).map_or(Ok(()), |entry| {
-            let reason = format!("{entry} needs the privileges of several owners, and would call an ordinary role's function");
+            let reason = format!(
+                "{entry} would call an ordinary role's function with the privileges of a superuser or of several owners: \
+                 see docs/security/accounts.md#limits"
+            );
             Err(EngineError::new(ACTION, Fault::Refused, reason))
         })
     }

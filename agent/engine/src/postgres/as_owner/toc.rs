@@ -120,13 +120,13 @@ impl Toc {
         Ok(batches)
     }
 
-    /// The text of an entry that evaluates one of the objects `with_code`, and needs more than one owner.
+    /// The text of an entry that evaluates one of the objects `with_code`, and needs a superuser or more than one owner.
     pub(super) fn shared_code<'a>(&self, entries: &[&'a Entry], owners: &Owners, with_code: &Ids) -> Option<&'a str> {
         let is_shared = |entry: &&&Entry| {
             let objects = self.objects_evaluated_by(entry);
             let roles: BTreeSet<_> = objects.iter().filter_map(|id| owners.get(id)).flatten().collect();
             let links = !entry.is_acl() && !DEFERRED_KINDS.iter().any(|kind| entry.id.0 == 0 && entry.text.starts_with(kind));
-            links && roles.len() > 1 && objects.iter().any(|id| with_code.contains(id))
+            links && (roles.len() > 1 || roles.contains(&None)) && objects.iter().any(|id| with_code.contains(id))
         };
         entries.iter().find(is_shared).map(|entry| entry.text.as_str())
     }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::super::as_owner::{WITH_USERS_CODE, create_role_sql};
+use super::super::as_owner::{create_role_sql, with_users_code_sql};
 use super::super::session::{Call, SessionGuard, literal};
 use super::{LogicalMigration, SHORT_TIMEOUT, definitions, query_names};
 use crate::error::{EngineError, Fault};
@@ -55,16 +55,7 @@ impl LogicalMigration {
             "SELECT rolname AS name FROM pg_roles WHERE NOT rolsuper AND rolname !~ '^pg_' AND oid IN (SELECT relowner FROM {tables})"
         );
         let owners = query_names(session, &owners).await?;
-        let with_code =
-            format!("SELECT c.oid::regclass::text AS name FROM {tables} AND (c.tableoid, c.oid) IN ({WITH_USERS_CODE})");
-        if let ([_, _, ..], Some(table)) = (&owners[..], query_names(session, &with_code).await?.first()) {
-            let reason = format!(
-                "the functions of {table} would run with the privileges of {}: give the tables one owner, or migrate to \
-                 PostgreSQL 16 or later without forced row security",
-                owners.join(", ")
-            );
-            return Err(session.call().error(Fault::Refused, reason));
-        }
+        refuse_shared_code(session, &tables).await?;
         let create = create_role_sql(&role, "BYPASSRLS", &owners.into_iter().collect());
         // Make the role a superuser briefly, because version 15 transfers a subscription only to a superuser.
         Ok(format!(
@@ -81,4 +72,19 @@ impl LogicalMigration {
 /// A condition on a table `c`: `role` cannot apply every kind of change to it.
 fn lacks_write_privileges(role: &str) -> String {
     format!("EXISTS (SELECT FROM unnest('{{{WRITE_PRIVILEGES}}}'::text[]) may WHERE NOT has_table_privilege({role}, c.oid, may))")
+}
+
+/// The applying role can write all `tables`, so one owner's functions must not run in its session if there is another owner.
+async fn refuse_shared_code(session: &mut SessionGuard<'_>, tables: &str) -> Result<(), EngineError> {
+    let owners = query_names(session, &format!("SELECT DISTINCT pg_get_userbyid(relowner) AS name FROM {tables}")).await?;
+    let with_code = with_users_code_sql("true");
+    let with_code = format!("SELECT c.oid::regclass::text AS name FROM {tables} AND (c.tableoid, c.oid) IN ({with_code})");
+    let with_code = query_names(session, &with_code).await?;
+    let ([_, _, ..], [table, ..]) = (&owners[..], &with_code[..]) else { return Ok(()) };
+    let reason = format!(
+        "the functions of {table} could write the tables of {}: give the tables one owner, or migrate to PostgreSQL 16 or later \
+         without forced row security",
+        owners.join(", ")
+    );
+    Err(session.call().error(Fault::Refused, reason))
 }

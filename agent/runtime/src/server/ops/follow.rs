@@ -97,8 +97,11 @@ impl Executor {
     /// restart would not make it faster.
     async fn start_replication(&self, upstream: &Upstream) -> Result<(), EngineError> {
         let deadline = if self.shared.saturation.is_server_slow() { SLOW_START_TIMEOUT } else { START_TIMEOUT };
-        self.engine.prepare_follow(self.shared.host()).await?;
-        until_superseded(self.engine.follow(upstream, deadline), &upstream.superseded, self.timeout()).await
+        let follow = async {
+            self.engine.prepare_follow(self.shared.host()).await?;
+            self.engine.follow(upstream, deadline).await
+        };
+        until_superseded(follow, &upstream.superseded, self.timeout()).await
     }
 
     /// Frees the space of the directory that a reclone replaced, now that the new copy replicates.
