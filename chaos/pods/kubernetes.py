@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import re
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -73,6 +74,24 @@ class Namespace:
 SYSTEM, PROD, COPY = Namespace("regent-system"), Namespace("prod"), Namespace("copy")
 WEB, DR = Namespace("web"), Namespace("dr")
 TENANTS = (COPY, WEB, DR, PROD)
+
+
+def assert_no_secret_shown(namespace: Namespace) -> None:
+    """Searches Events, other objects and all logs for the passwords, tokens and keys in the namespace's Secrets."""
+    secrets = {
+        line: f"{name}: {key}"
+        for name in (secret["metadata"]["name"] for secret in namespace.get("secrets")["items"])
+        for key, value in namespace.secret(name).items()
+        if re.search(r"password|admin|replication|application|root|token|key$", key)
+        for line in value.splitlines()
+        if len(line) >= 16 and not line.startswith("-----")
+    }
+    shown = namespace.kubectl("get", "events,pods,statefulsets,deployments,configmaps,databases,backups", "--output=json")
+    for place in (namespace, SYSTEM):
+        for pod in place.kubectl("get", "pods", "--field-selector=status.phase=Running", "--output=name").split():
+            shown += place.kubectl("logs", pod, "--all-containers", "--ignore-errors")
+    assert secrets
+    assert {source for secret, source in secrets.items() if secret in shown} == set()
 
 
 def provision(script: str, *args: str | Path) -> str:

@@ -9,7 +9,7 @@ from pathlib import Path
 from commands import CHAOS, error_of, run, step, wait_for
 from database import Database, is_true
 from django_site import DjangoSite
-from kubernetes import DR, ENGINE, POSTGRES, PROD, WEB, provision, uninstall_regent
+from kubernetes import DR, ENGINE, POSTGRES, PROD, WEB, assert_no_secret_shown, provision, uninstall_regent
 from page import Page
 from statefulset import SERVER_PORT
 from tenants import Issuer, enforcing_policies, restricted
@@ -173,5 +173,6 @@ def test_platform(tmp_path):
             dump(tmp_path / "blog.sql")
             add_standby()
             promote(site)
+    assert_no_secret_shown(PROD)
     for page in (ACCESS, PODS, SITES):
         page.assert_all_executed()

@@ -4,7 +4,7 @@ import subprocess
 
 from commands import wait_for
 from database import Database
-from kubernetes import PROD, install_regent
+from kubernetes import PROD, assert_no_secret_shown, install_regent
 
 SHOP = Database()
 NAMES = ["shop-member-0", "shop-primary", "shop-proxy", "shop-replicas"]
@@ -33,5 +33,6 @@ def test_services():
     wait_for("the defaults", lambda: types(NAMES[1:]) == dict.fromkeys(NAMES[1:], "ClusterIP"), 60)
     SHOP.wait_until_ready()
     assert SHOP.sql("SELECT 1") == "1"
+    assert_no_secret_shown(PROD)
     SHOP.delete()
     wait_for("the deletion", lambda: not PROD.get("services")["items"], 120)
