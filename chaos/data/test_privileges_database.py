@@ -124,6 +124,20 @@ def test_the_applier_runs_nothing_of_an_application_by_default():
             assert "app.one" in doctor(cluster)
 
 
+@pytest.mark.engines("mysql", "mariadb")
+def test_a_function_from_before_the_ban_is_replayed_and_refused_before_a_partial_restore():
+    with Cluster() as cluster:
+        trust = ("config", "set", f"--admin-password-file={SECRET}")
+        cluster.start().wait_for_base()
+        cluster.ctl(*trust, "parameters.log_bin_trust_function_creators=ON")
+        cluster.db.sql("CREATE FUNCTION triple(n int) RETURNS int RETURN n * 3")
+        cluster.ctl(*trust, "parameters.log_bin_trust_function_creators=OFF")
+        at = f"--at={cluster.archived()}"
+        assert "The backup opens" in cluster.restore("--drill")
+        assert "app.triple is not DETERMINISTIC" in error_of(lambda: cluster.restore(at, "--only=app"))
+        assert "app_restored" not in cluster.db.databases()
+
+
 def doctor(cluster):
     return error_of(lambda: cluster.ctl("doctor")) or cluster.ctl("doctor")
 

@@ -81,8 +81,11 @@ fn client_command(engine: EngineKind, dir: &Path, args: &SqlArgs) -> Result<Comm
     let (program, admin) =
         if engine == EngineKind::Postgres { ("psql".to_owned(), "postgres") } else { (engine.to_string(), "root") };
     let (mut command, user) = (Command::new(program), args.user.as_deref().unwrap_or(admin));
-    let password = host_access::password(args.password_file.as_deref(), "root_password_file")?
-        .filter(|_| user == admin || args.password_file.is_some());
+    let password = match args.password_file.as_deref() {
+        None if user == "regent" => args.host.admin_password()?,
+        None if user != admin => None,
+        given => host_access::password(given, "root_password_file")?,
+    };
     if engine == EngineKind::Postgres {
         // These two would send the password to another server.
         command.env_remove("PGHOSTADDR").env_remove("PGSERVICE").env("PGHOST", dir).env("PGPORT", "5432").env("PGUSER", user);

@@ -105,8 +105,11 @@ impl Findings {
             count => format!("Smaller or older changes that are not shown: {count}. Lower --min-rows, or raise --limit.\n"),
         };
         let Some(width) = shown.iter().map(|finding| finding.before.len()).max() else {
+            if self.matches > 0 {
+                return omitted.trim_end().to_owned();
+            }
             let remedy = "Check the filters, search an earlier period with --from, or wait until a later one is archived";
-            return format!("{omitted}No change was found from {:.0} to {:.0}. {remedy}.", self.span.from, self.span.to);
+            return format!("No change was found from {:.0} to {:.0}. {remedy}.", self.span.from, self.span.to);
         };
         let line = |finding: &&Finding| {
             let rows = || format!("{} {}", name_of(finding.kind).to_uppercase(), finding.table.as_deref().unwrap_or_default());

@@ -23,7 +23,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 pub use isolation::holds_data;
 use isolation::{IsolatedHost, Isolation};
-use regent_core::server_settings::canonical_name;
+use regent_core::server_settings::{TRUST_FUNCTION_CREATORS, canonical_name, variable_name, without_modifiers};
 use regent_core::{MemberId, Reason};
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{EngineError, Fault, Host, PasswordReset, Status};
@@ -101,6 +101,8 @@ impl TemporaryServer {
             data_dir == database.data_dir && (regent_engine::relocates_data(name) || canonical_name(name) == "innodb_directories")
         };
         settings.server_settings.retain(|(name, _)| locates_data(name) || !regent_engine::is_external_path(config.engine, name));
+        // With this parameter off, a replay would refuse the functions that were created while it was on.
+        settings.server_settings.retain(|(name, _)| without_modifiers(&variable_name(name)) != TRUST_FUNCTION_CREATORS);
         settings.data_dir = data_dir.to_owned();
         // No client authentication rules are needed, because only this process connects.
         settings.client_rules = None;

@@ -4,7 +4,7 @@
 //! What grants a privilege needs the secret key's signature, or else the operator's word.
 
 use regent_core::configuration::{MASK, SETTINGS, Values, is_secret, section};
-use regent_core::server_settings::{self, variable_name};
+use regent_core::server_settings::{self, TRUST_FUNCTION_CREATORS, variable_name};
 use regent_core::{EngineKind, Settings};
 use regent_node::config::policy;
 use regent_node::state::saved_configuration::{
@@ -18,7 +18,7 @@ use crate::{CLIENT_MAPS, CLIENT_RULES, ETC, config_text};
 
 /// With these keys, a copy would archive or notify in its source's place, or let in the same people.
 const SOURCES_OWN: [&str; 4] = ["backup.", "notifications.", "tokens.", "parameters.archive_"];
-const UNSIGNED_REFUSAL: &str = "the secret backup key has not signed the stored configuration, so anyone who could write to the \
+const UNSIGNED_REFUSAL: &str = "the stored configuration has no valid signature, which takes a secret backup key on the members. So anyone who could write to the \
     repository may have added these entries. Nothing was changed: check them, and repeat with `--unsigned keep` or `--unsigned skip`";
 
 pub(super) enum Purpose {
@@ -78,6 +78,10 @@ impl Inheritance {
             let grants = [new.remove_grants(source.engine), remove_foreign_recipients(&mut saved, &purpose)].concat();
             if !grants.is_empty() && unsigned.is_none() {
                 return Err(format!("{UNSIGNED_REFUSAL}:\n  {}", grants.join("\n  ")));
+            }
+            // Without any value, the server would run with the older default, which is the grant.
+            if grants.iter().any(|grant| variable_name(grant).contains(TRUST_FUNCTION_CREATORS)) {
+                new.cluster.insert(format!("parameters.{TRUST_FUNCTION_CREATORS}"), "OFF".to_owned());
             }
             new.missing.extend(grants.iter().filter_map(|grant| grant.split(' ').next()).map(str::to_owned));
         }
@@ -177,6 +181,7 @@ impl Inheritance {
         let notes = [
             (self.is_copy, "This copy takes no backups, sends no notifications and runs no scheduled events.".to_owned()),
             (!self.has_configuration, "The backups have no configuration: set it again with `regentctl config`.".to_owned()),
+            (self.application().is_none(), "Applications keep their passwords, but no file on this host has them.".to_owned()),
             (!tokens.is_empty(), format!("These API tokens stay valid: {}.", tokens.join(", "))),
             (!self.is_latest, "Accounts that you made by hand are as at the recovery target: see the notes above.".to_owned()),
             (true, format!("The CA, the shared token and the superuser's password are new, and are in {ETC}.")),
@@ -231,6 +236,14 @@ mod tests {
 
     fn replace() -> Purpose {
         Purpose::Replace { store: "s3://backups".to_owned(), options: None, key: None }
+    }
+
+    #[test]
+    fn skipped_opt_out_leaves_the_safe_value() {
+        let key = "parameters.log_bin_trust_function_creators";
+        let mut source = source(json!({ "values": { key: "ON" } }));
+        source.engine = EngineKind::Mariadb;
+        assert_eq!(Inheritance::of(&source, Purpose::Copy, Some(Unsigned::Skip)).unwrap().cluster[key], "OFF");
     }
 
     #[test]

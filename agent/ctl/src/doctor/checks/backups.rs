@@ -4,7 +4,7 @@ use regent_core::backup::BackupStatus;
 use regent_core::view::{ClusterView, MemberView};
 
 use super::{Verdicts, format_duration, is_standby, is_witness, remedy_for};
-use crate::backup::{Status, not_compared};
+use crate::backup::not_compared;
 use crate::doctor::facts::{Facts, Missing};
 use crate::doctor::report::{Verdict, failed, ok, skipped, unknown, warning};
 
@@ -37,7 +37,11 @@ pub(super) fn check_repository(facts: &Facts, view: &ClusterView) -> Verdicts {
         status => status?,
     };
     let now_ms = facts.now_ms_of(primary);
-    Ok(vec![archiver_problem(status, now_ms).unwrap_or_else(|| check_recovery_window(status, now_ms))])
+    let mut verdicts = vec![archiver_problem(status, now_ms).unwrap_or_else(|| check_recovery_window(status, now_ms))];
+    if !status.drill_not_compared.is_empty() {
+        verdicts.push(warning(not_compared(status), "Resolve that, and run `regent restore --drill` on a member's host."));
+    }
+    Ok(verdicts)
 }
 
 /// Checks a replica's archiver, which takes the base backups and must archive WAL or binlog after a failover.
@@ -71,7 +75,7 @@ fn archiver_problem(status: &BackupStatus, now_ms: u64) -> Option<Verdict> {
     }
 }
 
-fn check_recovery_window(status: &Status, now_ms: u64) -> Verdict {
+fn check_recovery_window(status: &BackupStatus, now_ms: u64) -> Verdict {
     if !status.archives {
         return unknown("not checked: the archiver has not read the repository yet", REMEDY_READ_LOG);
     }
@@ -88,8 +92,6 @@ fn check_recovery_window(status: &Status, now_ms: u64) -> Verdict {
         warning(format!("only {} of {} scheduled base backups were taken", status.made, status.planned), REMEDY_BACK_UP)
     } else if !status.bases.iter().any(|base| base.verified && base.founding.is_empty()) {
         warning("no base backup is verified yet", "Wait for the verification, or read the archiver's log.")
-    } else if !status.drill_not_compared.is_empty() {
-        warning(not_compared(status), "Resolve that, and run `regent restore --drill` on a member's host.")
     } else {
         ok(message)
     }

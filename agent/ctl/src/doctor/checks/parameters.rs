@@ -45,7 +45,7 @@ pub(super) fn check_function_creators(facts: &Facts, view: &ClusterView) -> Verd
     Ok(match report.applier_functions.as_deref() {
         _ if !report.is_off(TRUST_FUNCTION_CREATORS) => vec![warning(
             "an account with CREATE ROUTINE can run its functions with all privileges on the replicas",
-            "Unless applications create functions or triggers, run \
+            "Unless applications create functions or triggers, wait until no replica lags, and run \
              `regentctl config set parameters.log_bin_trust_function_creators=OFF`. See docs/security/accounts.md.",
         )],
         None => vec![unknown("not checked: the stored functions", "Start or upgrade the members, and run doctor again.")],
@@ -55,7 +55,7 @@ pub(super) fn check_function_creators(facts: &Facts, view: &ClusterView) -> Verd
                 "a new view can run existing functions with all privileges on the replicas: {}",
                 Reason::escape(&functions.join(", "))
             ),
-            "Review them and what they call, or create them again as NOT DETERMINISTIC. See docs/security/accounts.md.",
+            "Review them and what they call, or create them again with READS SQL DATA instead of DETERMINISTIC. See docs/security/accounts.md.",
         )],
     })
 }

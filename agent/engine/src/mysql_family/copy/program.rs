@@ -12,6 +12,8 @@ use crate::mysql_family::tokens;
 const ER_UNKNOWN_TABLE: u16 = 1109;
 /// In these, a backslash or backtick can be half of a character, which a client that reads UTF-8 would take for syntax.
 const AMBIGUOUS_CHARSETS: [&str; 5] = ["big5", "cp932", "gb18030", "gbk", "sjis"];
+const NEEDS_TRUST: &str =
+    "ROUTINE_TYPE = 'FUNCTION' AND IS_DETERMINISTIC = 'NO' AND SQL_DATA_ACCESS IN ('CONTAINS SQL', 'MODIFIES SQL DATA')";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -29,6 +31,8 @@ pub(crate) struct Program {
     pub(crate) name: String,
     /// The table of a trigger; empty for other kinds.
     pub(crate) table: String,
+    /// Whether it is a function that no account can create while `log_bin_trust_function_creators` is off.
+    pub(crate) needs_trust: bool,
     /// The object type in SQL, such as `PROCEDURE`.
     keyword: String,
     create_sql: String,
@@ -64,9 +68,10 @@ impl Kind {
         };
         let named = name.map(|name| format!(" AND {prefix}_NAME = {}", literal(name))).unwrap_or_default();
         let attributes: Vec<String> = attributes.split(", ").map(|attribute| format!("CRC32({attribute})")).collect();
+        let needs_trust = if self == Self::Routine { NEEDS_TRUST } else { "0" };
         format!(
-            "SELECT {keyword} AS keyword, {prefix}_NAME AS name, {parent} AS parent, CONCAT_WS(' ', {}) AS facts, {prefix}_SCHEMA AS db \
-             FROM information_schema.{catalog} WHERE {prefix}_SCHEMA = {}{named} ORDER BY {order}",
+            "SELECT {keyword} AS keyword, {prefix}_NAME AS name, {parent} AS parent, CONCAT_WS(' ', {}) AS facts, {prefix}_SCHEMA AS db, \
+             {needs_trust} AS needs_trust FROM information_schema.{catalog} WHERE {prefix}_SCHEMA = {}{named} ORDER BY {order}",
             attributes.join(", "),
             literal(database)
         )
@@ -93,6 +98,7 @@ impl Program {
                     database,
                     name,
                     table,
+                    needs_trust: row.flag("needs_trust"),
                     keyword,
                     checksums,
                     create_sql: String::new(),

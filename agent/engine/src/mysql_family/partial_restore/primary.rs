@@ -67,6 +67,7 @@ impl Primary {
     /// still has it. Also updates the report: a sequence that still exists is not listed as restored, and a dependent view that
     /// no longer exists is listed as left out.
     pub(super) async fn check_dependents(&mut self, plan: &mut Plan) -> Result<(), EngineError> {
+        self.check_functions(&plan.programs).await?;
         let into = literal(&plan.target_database);
         for trigger in plan.programs.iter().filter(|program| program.kind == ProgramKind::Trigger) {
             if self
@@ -98,6 +99,21 @@ impl Primary {
             }
         }
         Ok(())
+    }
+
+    async fn restricts_functions(&mut self) -> Result<bool, EngineError> {
+        let restricts = "SELECT 1 FROM DUAL WHERE NOT @@log_bin_trust_function_creators";
+        Ok(!query_first_column(&mut self.session, restricts).await?.is_empty())
+    }
+
+    /// Turning the parameter on for a moment would not do, because the replicas would refuse the function.
+    async fn check_functions(&mut self, programs: &[Program]) -> Result<(), EngineError> {
+        let Some(function) = programs.iter().find(|program| program.needs_trust) else { return Ok(()) };
+        let reason = format!(
+            "{function} is not DETERMINISTIC, NO SQL or READS SQL DATA, so the server would refuse it: restore single tables, or run \
+             `regentctl config set parameters.log_bin_trust_function_creators=ON` for this restore"
+        );
+        if self.restricts_functions().await? { Err(EngineError::new(ACTION, Fault::Refused, reason)) } else { Ok(()) }
     }
 
     /// Returns the login that loads the copy. On MariaDB, creates its account first.
@@ -178,8 +194,7 @@ impl Primary {
     /// Creates and takes out the programs that need `SUPER` here, which the loader must not have. Creating them runs no user's
     /// code. Returns those that the server refused.
     pub(super) async fn create_privileged(&mut self, all: &mut Vec<Program>) -> Result<Vec<(Program, EngineError)>, EngineError> {
-        let restricts = "SELECT 1 FROM DUAL WHERE NOT @@log_bin_trust_function_creators";
-        if self.kind != EngineKind::Mariadb || query_first_column(&mut self.session, restricts).await?.is_empty() {
+        if self.kind != EngineKind::Mariadb || !self.restricts_functions().await? {
             return Ok(Vec::new());
         }
         let (mut sink, mut refused) = (Sink::connect(&self.target, None).await?, Vec::new());
