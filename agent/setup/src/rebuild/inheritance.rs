@@ -18,8 +18,9 @@ use crate::{CLIENT_MAPS, CLIENT_RULES, ETC, config_text};
 
 /// With these keys, a copy would archive or notify in its source's place, or let in the same people.
 const SOURCES_OWN: [&str; 4] = ["backup.", "notifications.", "tokens.", "parameters.archive_"];
-const UNSIGNED_REFUSAL: &str = "the stored configuration has no valid signature, which takes a secret backup key on the members. So anyone who could write to the \
-    repository may have added these entries. Nothing was changed: check them, and repeat with `--unsigned keep` or `--unsigned skip`";
+const UNSIGNED_REFUSAL: &str = "the stored configuration has no valid signature, which takes a secret backup key on the \
+    members. So anyone who could write to the repository may have added these entries. Nothing was changed: check them, and \
+    repeat with `--unsigned keep` or `--unsigned skip`";
 
 pub(super) enum Purpose {
     /// The repository's URL, and the contents of its files.
@@ -79,10 +80,6 @@ impl Inheritance {
             if !grants.is_empty() && unsigned.is_none() {
                 return Err(format!("{UNSIGNED_REFUSAL}:\n  {}", grants.join("\n  ")));
             }
-            // Without any value, the server would run with the older default, which is the grant.
-            if grants.iter().any(|grant| variable_name(grant).contains(TRUST_FUNCTION_CREATORS)) {
-                new.cluster.insert(format!("parameters.{TRUST_FUNCTION_CREATORS}"), "OFF".to_owned());
-            }
             new.missing.extend(grants.iter().filter_map(|grant| grant.split(' ').next()).map(str::to_owned));
         }
         // A target cannot do without its URL.
@@ -123,11 +120,15 @@ impl Inheritance {
         let is_grant = |key: &String, value: &mut String| {
             matches!(section(key), "tokens" | "notifications") || policy::needs_host_access(engine, key, Some(value))
         };
-        let removed = self.cluster.extract_if(.., is_grant).chain(self.host.extract_if(.., is_grant));
+        let removed: Values = self.cluster.extract_if(.., is_grant).chain(self.host.extract_if(.., is_grant)).collect();
+        // Without any value, the server would run with the older default, which is the grant.
+        if parameters(&removed).any(|(name, _)| variable_name(name) == TRUST_FUNCTION_CREATORS) {
+            self.cluster.insert(format!("parameters.{TRUST_FUNCTION_CREATORS}"), "OFF".to_owned());
+        }
         let describe = |(key, value): (String, String)| {
             format!("{} {:?}", key.escape_debug(), if is_secret(&key, &value) { MASK } else { &value })
         };
-        removed.map(describe).collect()
+        removed.into_iter().map(describe).collect()
     }
 
     pub(crate) fn port(&self) -> Option<u16> {
