@@ -121,7 +121,9 @@ impl Findings {
 
     fn scan_keyword(&mut self, keyword: &[u8], before: &[u8], rest: &[u8]) {
         let previous = before.iter().rfind(|byte| !matches!(byte, b' ' | b'\t'));
-        let is_first = previous.is_none_or(|byte| !byte.is_ascii_alphanumeric());
+        // In PL/pgSQL, a statement also begins after a word such as `BEGIN` or `THEN`.
+        let is_first =
+            previous.is_none_or(|byte| !byte.is_ascii_alphanumeric()) || self.has_procedural_code && !follows_a_name(before);
         match keyword {
             // If `SET` follows an identifier, record only custom settings. In `UPDATE users SET role`, `role` is a column. But
             // `CREATE FUNCTION … SET app.tenant` does assign a setting.
