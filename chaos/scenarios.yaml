@@ -477,6 +477,11 @@ rows:
     needs: [root]
     seconds: 120
     run: chaos/data/run.sh $ENGINE test_keyring.py
+  - name: backups/stores
+    engines: [postgres]
+    needs: [root]
+    seconds: 120
+    run: chaos/data/run.sh $ENGINE test_stores.py
   - name: backups/azure
     needs: [root]
     seconds: 180

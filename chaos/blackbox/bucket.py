@@ -1,7 +1,8 @@
 """A fake S3 bucket on loopback, with latency, faults and a request log.
 
 `bucket.py DIR` writes the options file `DIR/options`, and serves until standard input ends. It confirms each input line, which is
-`mode NAME` or `save DIR`. The modes are those of chaos/src/restore/bucket.rs.
+`mode NAME` or `save DIR`. The modes are those of chaos/src/restore/bucket.rs. A test that imports the bucket can also set
+`NoBulkDelete`, `NoDelete` and `Retryable`.
 """
 
 import bisect
@@ -17,6 +18,14 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 PAGE = 1000
 SLOW_SECONDS = 1.2
+# The replies after which AWS asks clients to repeat an upload.
+RETRYABLE = (
+    (409, "ConditionalRequestConflict"),
+    (409, "OperationAborted"),
+    (400, "RequestTimeout"),
+    (500, "InternalError"),
+    (503, "SlowDown"),
+)
 
 
 class Bucket(ThreadingHTTPServer):
@@ -26,6 +35,7 @@ class Bucket(ThreadingHTTPServer):
         super().__init__((address, 0), Handler)
         self.latency_s, self.lock = latency_s, threading.RLock()
         self.mode, self.drops_reply = "Healthy", itertools.cycle((True, False))
+        self.refusals, self.refused = itertools.cycle(RETRYABLE), set[str]()
         self.objects: dict[str, bytes] = {}
         self.names: list[str] = []
         self.requests: list[str] = []
@@ -93,15 +103,25 @@ class Handler(BaseHTTPRequestHandler):
             self.refuse(503, "ServiceUnavailable")
         elif self.command == "PUT" and mode == "Full":
             self.refuse(507, "XMinioStorageFull")
+        elif self.command == "PUT" and mode == "Retryable" and key not in self.server.refused:
+            self.server.refused.add(key)
+            self.refuse(*next(self.server.refusals))
         elif self.command == "PUT":
             self.put(key, body, mode)
-        elif self.command == "POST":
-            deleted = "".join(map(self.server.delete, re.findall("<Key>(.*?)</Key>", body.decode())))
-            self.reply(200, f"<DeleteResult>{deleted}</DeleteResult>".encode())
+        elif self.command in ("POST", "DELETE"):
+            self.delete(re.findall("<Key>(.*?)</Key>", body.decode()) or [key], mode)
         else:
             self.get(key)
 
-    do_GET = do_HEAD = do_PUT = do_POST = serve
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = serve
+
+    def delete(self, keys: list[str], mode: str) -> None:
+        if mode == "NoDelete":
+            self.refuse(403, "AccessDenied")
+        elif mode == "NoBulkDelete" and self.command == "POST":
+            self.refuse(400, "NotImplemented")
+        else:
+            self.reply(200, f"<DeleteResult>{''.join(map(self.server.delete, keys))}</DeleteResult>".encode())
 
     def get(self, key: str) -> None:
         if query := dict(parse_qsl(urlsplit(self.path).query)):

@@ -71,9 +71,9 @@ pub struct StoreSettings {
 #[derive(Clone, Debug)]
 pub struct Repository {
     inner: Arc<dyn ObjectStore>,
-    /// A second client for the same bucket, which sends a checksum with each upload. Some S3-compatible stores reject checksums,
-    /// so this client is used only after the store has refused an upload without one.
-    checksummed_store: Option<Arc<dyn ObjectStore>>,
+    /// A second client for the same S3 bucket. It sends a checksum with each upload, which some stores reject, so it uploads only
+    /// after the store has refused an upload without one. It deletes with `DELETE`, because some stores have no bulk delete.
+    second_client: Option<Arc<dyn ObjectStore>>,
     needs_checksums: Arc<AtomicBool>,
     request_timeout: Duration,
     root: Path,
@@ -96,13 +96,12 @@ impl Repository {
         let options = settings.options_file.as_deref().map(options::read).transpose()?.unwrap_or_default();
         let key = settings.key_file.as_deref().map(Key::read).transpose()?.map(Arc::new);
         options::ignored(&options).for_each(|name| tracing::warn!(name, "This option of the backup repository has no effect"));
-        let checksummed = options::with_checksums(&settings.store, &options);
-        let checksummed =
-            checksummed.map(|options| options::build(&settings.store, options)).transpose()?.map(|(store, _)| store);
+        let second = options::for_second_client(&settings.store, &options);
+        let second_client = second.map(|options| options::build(&settings.store, options)).transpose()?.map(|(store, _)| store);
         let (inner, root) = options::build(&settings.store, options)?;
         let url = settings.store.trim_end_matches('/').to_owned();
         let request_timeout = if local_path(&url).is_some() { DIR_TIMEOUT } else { HTTP_TIMEOUT };
-        Ok(Self { checksummed_store: checksummed, request_timeout, root, url, ..Self::from_object_store(inner, key) })
+        Ok(Self { second_client, request_timeout, root, url, ..Self::from_object_store(inner, key) })
     }
 
     /// Wraps any object store, for tests.
@@ -111,7 +110,7 @@ impl Repository {
         Self {
             url: inner.to_string(),
             inner,
-            checksummed_store: None,
+            second_client: None,
             needs_checksums: Arc::default(),
             request_timeout: DIR_TIMEOUT,
             root: Path::default(),
@@ -183,7 +182,9 @@ impl Repository {
         let path = self.path(&name);
         self.put(&name, "\n").await?;
         let probe = self.retry(RequestKind::Get, &name, || self.inner.head(&path)).await;
-        self.delete(&name).await?;
+        if let Err(error) = self.delete(&name).await {
+            tracing::warn!(%error, "The backup repository deletes nothing, so expired backups will stay");
+        }
         Timestamp::from_millisecond(probe?.last_modified.timestamp_millis()).map_err(|error| Error::damaged(&name, error))
     }
 
@@ -210,6 +211,7 @@ impl Repository {
         let create = || async {
             match put(PutMode::Create).await {
                 Ok(_) => Ok(true),
+                Err(error) if diagnosis::is_passing_conflict(&error) => Err(error),
                 Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => Ok(false),
                 // Fall back to a plain put. No other writer uses this name, so the conditional put is only a safeguard.
                 Err(error) if diagnosis::lacks_conditional_put(&error) => put(PutMode::Overwrite).await.map(|_| true),
@@ -224,7 +226,7 @@ impl Repository {
 
     async fn upload(&self, path: &Path, bytes: &Bytes, mode: PutMode) -> object_store::Result<PutResult> {
         let (payload, options) = (PutPayload::from_bytes(bytes.clone()), PutOptions { mode, ..PutOptions::default() });
-        let Some(checksummed) = &self.checksummed_store else { return self.inner.put_opts(path, payload, options).await };
+        let Some(checksummed) = &self.second_client else { return self.inner.put_opts(path, payload, options).await };
         if !self.needs_checksums.load(Ordering::Relaxed) {
             match self.inner.put_opts(path, payload.clone(), options.clone()).await {
                 Err(error) if diagnosis::needs_checksum(&error) => self.needs_checksums.store(true, Ordering::Relaxed),
@@ -320,7 +322,7 @@ impl Repository {
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
         let path = self.path(name);
         let delete = || async {
-            match self.inner.delete(&path).await {
+            match self.second_client.as_ref().unwrap_or(&self.inner).delete(&path).await {
                 Err(object_store::Error::NotFound { .. }) | Ok(()) => Ok(()),
                 Err(error) => Err(error),
             }
@@ -331,15 +333,12 @@ impl Repository {
     /// Deletes objects in bulk requests. Missing objects are no error.
     pub(crate) async fn delete_all(&self, names: Vec<String>) -> Result<(), Error> {
         for batch in names.chunks(DELETE_BATCH) {
-            let delete = || {
-                let paths: Vec<_> = batch.iter().map(|name| Ok(self.path(name))).collect();
-                let results = self.inner.delete_stream(stream::iter(paths).boxed());
-                results
-                    .filter(|result| future::ready(!matches!(result, Err(object_store::Error::NotFound { .. }))))
-                    .try_collect::<Vec<_>>()
-            };
-            if self.retry(RequestKind::Delete, "a batch of objects", delete).await.is_err() {
-                // Retry one by one, because the error of a bulk request does not always name the object that cannot be deleted.
+            let paths: Vec<_> = batch.iter().map(|name| Ok(self.path(name))).collect();
+            let results = self.inner.delete_stream(stream::iter(paths).boxed());
+            let results = results.filter(|result| future::ready(!matches!(result, Err(object_store::Error::NotFound { .. }))));
+            self.counters.increment(RequestKind::Delete);
+            if !matches!(timeout(self.request_timeout, results.try_collect::<Vec<_>>()).await, Ok(Ok(_))) {
+                // Retry one by one. The store may have no bulk delete, and its error may not name the object that it has refused.
                 for name in batch {
                     self.delete(name).await?;
                 }

@@ -24,6 +24,12 @@ pub(super) fn lacks_conditional_put(error: &object_store::Error) -> bool {
     is_unsupported || link_failed || error_chain(error).contains("501 Not Implemented")
 }
 
+/// Whether a 409 means that another request is in progress, and not that the object exists. S3 asks to repeat the upload.
+pub(super) fn is_passing_conflict(error: &object_store::Error) -> bool {
+    let text = error_chain(error);
+    ["ConditionalRequestConflict", "OperationAborted"].iter().any(|code| text.contains(code))
+}
+
 /// Whether the store refused an upload for lack of a checksum, as S3 does under Object Lock retention.
 pub(super) fn needs_checksum(error: &object_store::Error) -> bool {
     let text = error_chain(error).to_ascii_lowercase();

@@ -78,11 +78,13 @@ fn read_option_dir(path: &FilePath) -> Result<Options, Error> {
     Ok(options)
 }
 
-/// The options with SHA-256 checksums on uploads; `None` if the store is not S3, or the user chose a checksum.
-pub(super) fn with_checksums(url: &str, options: &Options) -> Option<Options> {
+/// The options with checksums on uploads, and one request for each delete. `None` if the store is not S3.
+pub(super) fn for_second_client(url: &str, options: &Options) -> Option<Options> {
     let is_chosen = options.keys().any(|name| matches!(name.parse(), Ok(AmazonS3ConfigKey::Checksum)));
-    let checksum = ("aws_checksum_algorithm".to_owned(), "sha256".to_owned());
-    (url.starts_with("s3://") && !is_chosen).then(|| options.clone().into_iter().chain([checksum]).collect())
+    let added =
+        [("aws_disable_bulk_delete", "true")].into_iter().chain((!is_chosen).then_some(("aws_checksum_algorithm", "sha256")));
+    let added = added.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    url.starts_with("s3://").then(|| options.clone().into_iter().chain(added).collect())
 }
 
 /// Client options that have no effect. Released versions accepted them, so they are not an error.
