@@ -21,6 +21,13 @@ SERVICE = "10.0.0.1:7002"
 OLD_UNIT = "postgresql@17-main" if ENGINE == "postgres" else ENGINE
 PORT = 5432 if ENGINE == "postgres" else 3306
 
+TEMPLATE = """[mysqld]
+innodb-buffer-pool-size = 64M
+innodb_data_home_dir = /var/lib/mysql
+innodb_log_group_home_dir = /var/lib/mysql/
+slow_query_log = ON
+slow_query_log_file = /var/lib/mysql/slow.log"""
+
 
 @pytest.fixture(autouse=True)
 def fresh_hosts():
@@ -288,6 +295,10 @@ def test_restores_after_a_slow_stop_and_a_forgotten_follow():
 
 
 def test_a_new_member_inherits_backups():
+    if ENGINE == "mysql":
+        # As in Red Hat's package.
+        capability = "0100000200008000000000000000000000000000"
+        os.setxattr(f"/proc/{init_pid('db1')}/root/usr/sbin/mysqld", "security.capability", bytes.fromhex(capability))
     token = as_json("db1", INIT)["token"]
     start_backups()
     run("db2", f"{JOIN} {SERVICE} --token {token}")
@@ -370,6 +381,13 @@ def refuse_directories_that_cannot_be_renamed():
         run("db1", f"! {INIT} --data-dir /srv/bound/db/data", "…is on another volume…")
 
 
+def fail_after_the_stop():
+    """The temporary server finds no room for its socket."""
+    run("db1", "mkdir -p /run/regent; mount -t tmpfs -o ro,mode=755 none /run/regent")
+    run("db1", f"! {INIT}", f"…the adoption is undone, and {OLD_UNIT}.service runs again…")
+    run("db1", "umount /run/regent")
+
+
 def test_adoption_and_simultaneous_joins():
     """The last test, because it takes db1's original data directory."""
     if ENGINE == "postgres":
@@ -384,7 +402,7 @@ def test_adoption_and_simultaneous_joins():
             "CREATE DATABASE app",
             "GRANT ALL ON app.* TO app",
         )
-        run("db1", r"printf '[mysqld]\ninnodb-buffer-pool-size=64M\n' > /etc/mysql/conf.d/cache.cnf")
+        run("db1", f"echo {shlex.quote(TEMPLATE)} > /etc/mysql/conf.d/template.cnf; systemctl restart {OLD_UNIT}")
         cache = "SELECT @@innodb_buffer_pool_size >> 20"
         blocker = "CREATE TABLE blocker (id int) ENGINE=MyISAM"
     old = client("old", PORT).replace("10.0.0.${HOSTNAME#db}", "127.0.0.1")
@@ -400,6 +418,8 @@ def test_adoption_and_simultaneous_joins():
             f"{old} 'DROP TABLE blocker'; {INIT} --dry-run",
             "Stop the server on … and adopt its data.",
         )
+    fail_after_the_stop()
+    run("db1", f"{old} 'SELECT id FROM orders'; systemctl is-enabled {OLD_UNIT}", "7")
     kill_before("db1", INIT, "disable")
     run("db1", "flock /run/regent-setup.lock true")
     kill_before("db1", INIT, "enable")
@@ -418,6 +438,12 @@ def test_adoption_and_simultaneous_joins():
         for port in (PORT, 6001):
             run(host, f"{client('old', port)} 'SELECT id FROM orders'", "7")
         run(host, f"{client('old', PORT)} '{cache}'", "128")
+        if ENGINE != "postgres":
+            run(
+                host,
+                f"{client('old', PORT)} 'SELECT @@slow_query_log, @@slow_query_log_file'",
+                "1 /var/lib/regent/db/data/slow.log",
+            )
     if ENGINE == "postgres":
         run("db1", "cd /; runuser -u postgres -- psql -h /run/regent/db -Atc 'SELECT user'", "postgres")
         assert "max_connections" not in run("db1", "regent check --config /etc/regent/regent.yaml")

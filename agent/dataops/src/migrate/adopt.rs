@@ -4,7 +4,8 @@
 //! stops the server cleanly, renames its data directory into place, and creates Regent's accounts on a temporary server. When
 //! `regent run` starts the cluster, this member becomes primary and the others clone it.
 //!
-//! Each step is journaled before it starts and is idempotent. `--undo` rolls back from any step.
+//! Each step is journaled before it starts and is idempotent. `--undo` rolls back from any step. After a failure, a
+//! server with a systemd unit is put back and started at once.
 
 mod data_dir;
 mod inspection_server;
@@ -12,6 +13,7 @@ mod journal;
 mod mounted_config;
 mod mounts;
 mod old_server;
+mod paths;
 mod pod;
 mod replica;
 mod report;
@@ -123,7 +125,15 @@ pub fn run(args: &AdoptArgs) -> anyhow::Result<()> {
         Some(journal) => Some(journal),
         None => inspect(args, &config, &database)?,
     };
-    journal.map_or(Ok(()), |journal| block_on(resume(args, config, me, journal)))
+    let Some(journal) = journal else { return Ok(()) };
+    let unit = journal.unit.clone();
+    match (block_on(resume(args, config.clone(), me, journal)), unit) {
+        (Err(error), Some(unit)) => Err(error.context(match block_on(undo::restart_old_server(config, me, &unit)) {
+            Ok(()) => format!("the adoption is undone, and {unit} runs again"),
+            Err(also) => format!("{unit} is down ({also:#}): run `regent adopt {} --undo`, and start it", args.source),
+        })),
+        (result, _) => result,
+    }
 }
 
 /// Parameters that the user had set and that Regent has managed since the adoption.
@@ -149,7 +159,7 @@ fn inspect(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
     let mut findings = facts.check();
     findings.extend(mounts::check_overlayfs(&from).filter(|_| from != database.data_dir));
     let server = old_server::find(&from);
-    let old = match &server {
+    let mut old = match &server {
         // A server of another engine cannot be queried.
         Some(server) if facts.matches_engine() => {
             server.inspect(config.engine, args.login.as_deref(), args.password_file.as_deref())?
@@ -157,6 +167,7 @@ fn inspect(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
         _ => regent_engine::PreflightReport::default(),
     };
     findings.extend(old.findings.clone());
+    findings.extend(paths::follow_move(&mut old.heritage.settings, &from, &database.data_dir));
     findings.extend(server.as_ref().and_then(|server| server.check_security_profile(&database.data_dir)));
     findings.extend(server_version::compare(config, &old.heritage, TransferMethod::InPlace));
     findings.extend(data_dir::check_settings_file(database, &old.heritage));
@@ -221,9 +232,10 @@ fn check_stop_flags(args: &AdoptArgs, server: &OldServer) -> Option<Finding> {
 /// Runs the remaining steps of the journal.
 async fn resume(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal: Journal) -> anyhow::Result<()> {
     let (directory, started) = (config.directory.clone(), Instant::now());
-    let hint = match args.source.is_pod() {
-        true => "this pod retries; to roll back, set the annotation regent.dev/existing-data: return".to_owned(),
-        false => format!("repeat `regent adopt {}`, or add --undo to roll back", args.source),
+    let hint = match (args.source.is_pod(), &journal.unit) {
+        (true, _) => "this pod retries; to roll back, set the annotation regent.dev/existing-data: return".to_owned(),
+        (false, Some(_)) => "it has failed".to_owned(),
+        (false, None) => format!("repeat `regent adopt {}`, or add --undo to roll back", args.source),
     };
     if journal.step == Step::Adopted {
         println!(
@@ -265,7 +277,8 @@ async fn resume(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal:
         server.close().await?;
         anyhow::Ok(())
     };
-    setup.await.with_context(|| format!("the data are intact in {}; {hint}", journal.to.display()))?;
+    let place = if journal.unit.is_some() { String::new() } else { format!("the data are intact in {}; ", journal.to.display()) };
+    setup.await.with_context(|| place + &hint)?;
     journal.advance(Step::Adopted, &directory)?;
     if !args.source.is_pod() {
         report::print_next_steps(&args.source, &config, &journal, started.elapsed());

@@ -46,6 +46,13 @@ pub(super) fn find(dir: &Path) -> Option<OldServer> {
     Some(OldServer { pid, unit: systemd_unit(pid), owner: (owner.uid(), owner.gid()), sockets: listening_sockets(pid) })
 }
 
+/// `action` is `enable` or `disable`. It also starts or stops the unit.
+pub(super) fn switch_unit(action: &str, unit: &str) -> anyhow::Result<()> {
+    let output = Command::new("systemctl").args([action, "--now", unit]).output().context("cannot run systemctl")?;
+    ensure!(output.status.success(), "systemctl {action} --now {unit}: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
+}
+
 impl OldServer {
     /// Inspects the server with read-only queries.
     pub(super) fn inspect(
@@ -118,15 +125,7 @@ impl OldServer {
         let pid = Pid::from_raw(self.pid).context("no process")?;
         let handle = rustix::process::pidfd_open(pid, PidfdFlags::empty()).context("the old server has just exited")?;
         match unit {
-            Some(unit) => {
-                let output =
-                    Command::new("systemctl").args(["disable", "--now", unit]).output().context("cannot run systemctl")?;
-                ensure!(
-                    output.status.success(),
-                    "systemctl disable --now {unit}: {}",
-                    String::from_utf8_lossy(&output.stderr).trim()
-                );
-            }
+            Some(unit) => switch_unit("disable", unit)?,
             None => {
                 // Use SIGINT (fast shutdown) for PostgreSQL. After SIGTERM it would wait for its clients to disconnect.
                 let signal = if kind == EngineKind::Postgres { Signal::INT } else { Signal::TERM };

@@ -37,39 +37,8 @@ const REGENT_FILES: [&str; 10] = [
     "standby.signal",
 ];
 
-pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal: Journal) -> anyhow::Result<()> {
-    check_agents_stopped(&config).await?;
-    let record = RecordFile::new(&config.directory, &config.cluster, me.0).read().map_err(|message| anyhow!(message))?;
-    if let Some(reason) = rollback_blocker(&record, args.only_primary) {
-        bail!("{reason}");
-    }
-    let has_served = record.appointed.is_some();
-    if journal.step >= Step::CreatingAccounts {
-        // An interrupted rollback resumes from this step.
-        journal.advance(Step::CreatingAccounts, &config.directory)?;
-        config.merge_settings_file().map_err(|message| anyhow!(message))?;
-        println!("dropping Regent's accounts …");
-        if let Err(error) = drop_accounts(&config, me, &journal).await {
-            // Abort if the cluster has accepted writes: the data may now need crash recovery, and the old server would recover
-            // from its pre-adoption log, which lacks those writes.
-            ensure!(!has_served, "the data stay where they are, in {}: {error:#}", journal.to.display());
-            println!("Cannot drop Regent's accounts ({error:#}): drop everything named regent once the old server runs");
-        }
-        restore_files(&journal)?;
-        journal.advance(Step::Moved, &config.directory)?;
-    }
-    if journal.step >= Step::Stopped && !journal.is_old_server_running() {
-        super::move_data(&journal.to, &journal.from)?;
-        remove_siblings(&journal.to)?;
-    }
-    if let Some(database) = config.database.as_ref().filter(|_| journal.step >= Step::Stopped) {
-        let rules = journal.client_auth.files(database).map(|(file, _)| file);
-        for file in database.server_settings_file.as_deref().into_iter().chain(rules) {
-            remove(file)?;
-        }
-    }
-    let aside = set_aside_state(&config.directory)?;
-    Journal::remove(&config.directory)?;
+pub(super) async fn run(args: &AdoptArgs, config: Config, me: MemberId, mut journal: Journal) -> anyhow::Result<()> {
+    let (has_served, aside) = put_back(config, me, &mut journal, args.only_primary).await?;
     println!("The data are back in {}, ready for the old server.", journal.from.display());
     match &journal.unit {
         Some(unit) => println!("Start it: systemctl enable --now {unit}"),
@@ -85,6 +54,55 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
         println!("The agent's state is saved in {}. Empty the other members before they join a cluster again.", aside.display());
     }
     Ok(())
+}
+
+/// Ends the outage of an adoption that has failed.
+pub(super) async fn restart_old_server(config: Config, me: MemberId, unit: &str) -> anyhow::Result<()> {
+    let mut journal = Journal::read(&config.directory)?.context("the adoption's record is gone")?;
+    put_back(config, me, &mut journal, false).await?;
+    super::old_server::switch_unit("enable", unit)
+}
+
+/// Returns whether the cluster has served, and where the agent's state is saved.
+async fn put_back(
+    mut config: Config,
+    me: MemberId,
+    journal: &mut Journal,
+    only_primary: bool,
+) -> anyhow::Result<(bool, Option<PathBuf>)> {
+    check_agents_stopped(&config).await?;
+    let record = RecordFile::new(&config.directory, &config.cluster, me.0).read().map_err(|message| anyhow!(message))?;
+    if let Some(reason) = rollback_blocker(&record, only_primary) {
+        bail!("{reason}");
+    }
+    let has_served = record.appointed.is_some();
+    if journal.step >= Step::CreatingAccounts {
+        // An interrupted rollback resumes from this step.
+        journal.advance(Step::CreatingAccounts, &config.directory)?;
+        config.merge_settings_file().map_err(|message| anyhow!(message))?;
+        println!("dropping Regent's accounts …");
+        if let Err(error) = drop_accounts(&config, me, journal).await {
+            // Abort if the cluster has accepted writes: the data may now need crash recovery, and the old server would recover
+            // from its pre-adoption log, which lacks those writes.
+            ensure!(!has_served, "the data stay where they are, in {}: {error:#}", journal.to.display());
+            println!("Cannot drop Regent's accounts ({error:#}): drop everything named regent once the old server runs");
+        }
+        restore_files(journal)?;
+        journal.advance(Step::Moved, &config.directory)?;
+    }
+    if journal.step >= Step::Stopped && !journal.is_old_server_running() {
+        super::move_data(&journal.to, &journal.from)?;
+        remove_siblings(&journal.to)?;
+    }
+    if let Some(database) = config.database.as_ref().filter(|_| journal.step >= Step::Stopped) {
+        let rules = journal.client_auth.files(database).map(|(file, _)| file);
+        for file in database.server_settings_file.as_deref().into_iter().chain(rules) {
+            remove(file)?;
+        }
+    }
+    let aside = set_aside_state(&config.directory)?;
+    Journal::remove(&config.directory)?;
+    Ok((has_served, aside))
 }
 
 /// Fails while any member's agent runs, because it would start this server or promote another.
