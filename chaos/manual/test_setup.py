@@ -294,11 +294,16 @@ def test_restores_after_a_slow_stop_and_a_forgotten_follow():
         run(host, f"{restore} --done")
 
 
+def test_backups_can_run_a_server_with_a_file_capability():
+    """Red Hat's mysqld has cap_sys_nice=ep."""
+    run("db1", "cp /usr/bin/true /usr/local/bin/capable")
+    capability = bytes.fromhex("0100000200008000000000000000000000000000")
+    os.setxattr(f"/proc/{init_pid('db1')}/root/usr/local/bin/capable", "security.capability", capability)
+    bounds = "$(systemctl show -p CapabilityBoundingSet regent-archive)"
+    run("db1", f'systemd-run --wait -p User=nobody -p NoNewPrivileges=yes -p "{bounds}" /usr/local/bin/capable')
+
+
 def test_a_new_member_inherits_backups():
-    if ENGINE == "mysql":
-        # As in Red Hat's package.
-        capability = "0100000200008000000000000000000000000000"
-        os.setxattr(f"/proc/{init_pid('db1')}/root/usr/sbin/mysqld", "security.capability", bytes.fromhex(capability))
     token = as_json("db1", INIT)["token"]
     start_backups()
     run("db2", f"{JOIN} {SERVICE} --token {token}")
