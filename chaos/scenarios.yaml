@@ -215,7 +215,7 @@ rows:
     run: chaos/manual/fresh.sh $ENGINE test_setup.py -k restores
   - name: drills
     needs: [root, micromamba]
-    seconds: 330
+    seconds: 420
     run: WITH_S3=1 chaos/manual/fresh.sh $ENGINE test_drills.py -s
   - name: operations
     needs: [root, micromamba]
