@@ -243,8 +243,10 @@ def test_an_expired_login_keeps_the_input(page, console, cluster, cause):
     button(page, "Switch over…").click()
     page.get_by_label("type the cluster's name").fill("sh")
     if cause == "token revoked":
+        dry_run = button(page, "Dry run").element_handle()
         cluster.token("revoke", name)
-        button(page, "Dry run").click()
+        # The page's own polling may notice first, and its dialog then covers the button.
+        dry_run.dispatch_event("click")
     else:
         page.request.delete(f"{console['url']}api/session", headers={"Authorization": f"Bearer {login.value.json()['session']}"})
     expect(heading(page, "Your login has expired")).to_be_visible()
