@@ -228,7 +228,7 @@ mod tests {
         let refusal = Inheritance::of(&source, replace(), None).err().unwrap();
         assert!(["tokens.mine", "mandatory_roles \"root\"", "age1mine"].iter().all(|entry| refusal.contains(entry)), "{refusal}");
         let skipped = Inheritance::of(&source, replace(), Some(Unsigned::Skip)).unwrap();
-        assert_eq!(skipped.missing, ["tokens.mine", "parameters.mandatory_roles", "backup.key"]);
+        assert_eq!(skipped.missing, ["parameters.mandatory_roles", "tokens.mine", "backup.key"]);
         let rest = json!({ "backup.key": "age1yours", "backup.store": "s3://backups", "parameters.back_log": "9" });
         assert_eq!((json!(skipped.cluster), json!(skipped.host)), (rest, json!({})));
         let kept = Inheritance::of(&source, replace(), Some(Unsigned::Keep)).unwrap();
