@@ -209,10 +209,25 @@ def test_a_superusers_table_does_not_run_an_applications_function(shop):
     shop.db.sql("CREATE VIEW harmless AS SELECT key(1); CREATE TABLE kept (n int DEFAULT key(1))", "lending")
     shop.restore(f"--at={shop.archived()}", "--only=lending", "--as=lending_copy")
     shop.db.sql("CREATE TABLE indexed (n int); CREATE INDEX ON indexed (key(n)); INSERT INTO indexed VALUES (1)", "lending")
-    assert "a superuser" in error_of(lambda: shop.restore(f"--at={shop.archived()}", "--only=lending"))
+    at = f"--at={shop.archived()}"
+    assert "a superuser" in error_of(lambda: shop.restore(at, "--only=lending"))
+    assert "a superuser" in error_of(lambda: shop.restore(at, "--only=lending.indexed"))
     error_of(lambda: shop.ctl("verify", "--wait", "3m"))
     assert "an ordinary role owns a function" in error_of(lambda: shop.ctl("verify")) + shop.ctl("verify")
     shop.db.sql("DROP TABLE indexed", "lending")
+
+
+@pytest.mark.engines("postgres")
+def test_a_load_does_not_free_an_applications_function_from_triggers(shop):
+    shop.db.sql("SET ROLE NONE; CREATE DATABASE audited OWNER app")
+    audit = "CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END'"
+    shop.db.sql(f"{audit}; CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION audit()", "audited")
+    bound = """CREATE FUNCTION is_bound() RETURNS bool RETURN current_setting('session_replication_role') = 'origin'
+            AND current_setting('event_triggers', true) IS DISTINCT FROM 'off';
+        CREATE TABLE checked (n int CHECK (is_bound())); INSERT INTO checked VALUES (7)"""
+    as_app(shop.db).sql(bound, "audited")
+    shop.restore(f"--at={shop.archived()}", "--only=audited.checked", "--as=beside")
+    assert shop.db.sql("TABLE beside.checked", "audited") == "7"
 
 
 @pytest.mark.engines("postgres")

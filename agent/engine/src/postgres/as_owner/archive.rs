@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use regent_supervisor::protocol::{FileContent, Tool};
 
-use super::toc::{Batch, Entry, Owners, Toc};
+use super::toc::{Batch, Entry, Ids, Owners, Toc};
 use super::{OwnerLogin, drop_roles, with_users_code_sql};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
@@ -110,35 +110,35 @@ impl<'a> Archive<'a> {
             let id = ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into();
             owners.entry(id).or_default().push(row.optional("owner").map(str::to_owned));
         }
-        self.refuse_shared_code(source, entries, &owners).await?;
+        let with_code = Self::objects_with_users_code(source).await?;
+        if let Some(entry) = self.toc.shared_code(entries, &owners, &with_code) {
+            return Err(Self::lending_error(entry));
+        }
         let unknown = |entry| EngineError::new(ACTION, Fault::Refused, format!("{entry} was dropped during the dump"));
         let mut admin = to.admin.connect(source.call()).await?;
         for batch in self.toc.batches(entries, &owners).map_err(unknown)? {
             if batch.owners.is_empty() {
                 self.run_pg_restore(&to.admin, &admin.default_options().await?, to.transaction_option(), &batch.entries).await?;
             } else {
-                self.restore_as_owner(source, &mut admin, to, &batch).await?;
+                self.restore_as_owner(source, &mut admin, to, &batch, &with_code).await?;
             }
         }
         Ok(())
     }
 
-    /// An ordinary role's functions must get neither a superuser's privileges, nor those of two owners whose tables are linked.
-    async fn refuse_shared_code(
-        &self,
-        source: &mut SessionGuard<'_>,
-        entries: &[&Entry],
-        owners: &Owners,
-    ) -> Result<(), EngineError> {
+    /// The objects of `source` whose load would run an ordinary role's code.
+    pub(crate) async fn objects_with_users_code(source: &mut SessionGuard<'_>) -> Result<Ids, EngineError> {
         let rows = source.rows(&with_users_code_sql(RUNS_IN_LOAD)).await?;
-        let with_code = rows.iter().map(|row| ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into()).collect();
-        self.toc.shared_code(entries, owners, &with_code).map_or(Ok(()), |entry| {
-            let reason = format!(
-                "{entry} would call an ordinary role's function with the privileges of a superuser or of several owners: \
-                 see docs/security/accounts.md#limits"
-            );
-            Err(EngineError::new(ACTION, Fault::Refused, reason))
-        })
+        Ok(rows.iter().map(|row| ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into()).collect())
+    }
+
+    /// An ordinary role's functions must get neither a superuser's privileges, nor those of two owners whose tables are linked.
+    pub(crate) fn lending_error(object: &str) -> EngineError {
+        let reason = format!(
+            "{object} would call an ordinary role's function with the privileges of a superuser or of several owners: \
+             see docs/security/accounts.md#limits"
+        );
+        EngineError::new(ACTION, Fault::Refused, reason)
     }
 
     async fn restore_as_owner(
@@ -147,13 +147,16 @@ impl<'a> Archive<'a> {
         admin: &mut SessionGuard<'_>,
         to: &RestoreTarget,
         batch: &Batch<'_>,
+        with_code: &Ids,
     ) -> Result<(), EngineError> {
         let owners = batch.owners.iter().map(|owner| literal(owner)).collect::<Vec<_>>().join(", ");
         let fingerprint_sql = format!("{NAMES_FINGERPRINT} pg_get_userbyid(owner) NOT IN ({owners}, 'pg_database_owner')");
         let before = if to.is_live { None } else { Some(admin.row(&fingerprint_sql).await?) };
         let options = admin.default_options().await?;
         let objects = batch.entries.iter().flat_map(|entry| self.toc.objects_evaluated_by(entry)).collect();
-        let login = OwnerLogin::create(source, admin, &batch.owners, &objects).await?;
+        // A copy has none of the users' triggers yet, and a migration's own event trigger would refuse the load.
+        let bound = if to.is_live { with_code } else { &Ids::new() };
+        let login = OwnerLogin::create(source, admin, &batch.owners, &objects, bound).await?;
         let restored = self
             .run_pg_restore(
                 &to.admin.unprivileged(&login.name, &login.password),

@@ -81,7 +81,10 @@ impl OwnerLogin {
         admin: &mut SessionGuard<'_>,
         owners: &BTreeSet<String>,
         objects: &Ids,
+        with_code: &Ids,
     ) -> Result<Self, EngineError> {
+        // An ordinary role's function must not get around the triggers that bind its owner.
+        let skip_triggers = if objects.is_disjoint(with_code) { SKIP_EVENT_TRIGGERS } else { "" };
         let wanted: String = objects.iter().map(|(catalog, oid)| format!("({catalog}::oid, {oid}::oid), ")).collect();
         let wanted = wanted.trim_end_matches(", ");
         let needs = source.row(&format!("WITH wanted (classid, objid) AS (VALUES {wanted}) {NEEDED_PRIVILEGES}")).await?;
@@ -89,7 +92,7 @@ impl OwnerLogin {
         let (name, password) = (format!("{LOADER_PREFIX}{}", &random_password().reveal()[..8]), random_password());
         let prepare = format!(
             "DECLARE login name := '{name}'; owners name[] := ARRAY[{}]; needs json := {}; need record; has boolean; \
-             BEGIN {GRANT_MISSING} {SKIP_EVENT_TRIGGERS} {RECORD_CREATOR} END",
+             BEGIN {GRANT_MISSING} {skip_triggers} {RECORD_CREATOR} END",
             owners.iter().map(|owner| literal(owner)).collect::<Vec<_>>().join(", "),
             literal(needs.text("needs"))
         );

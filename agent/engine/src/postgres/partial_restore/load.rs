@@ -37,6 +37,10 @@ impl TableLoad {
         primary: &Primary<'_>,
     ) -> Result<(), EngineError> {
         let to = RestoreTarget { admin: live.admin_target(&plan.database), is_live: true };
+        let with_code = Archive::objects_with_users_code(&mut source.session).await?;
+        if self.owner.is_empty() && !self.table_objects.is_disjoint(&with_code) {
+            return Err(Archive::lending_error("the table"));
+        }
         let archive = source.dump_to_archive(&plan.dump_options, Contents::Schema).await?;
         let mut admin = to.admin.connect(Call::new(ACTION, LONG_TIMEOUT)).await?;
         let loaded = async {
@@ -45,7 +49,8 @@ impl TableLoad {
             admin.run(&self.set_sequences).await?;
             let mut login = to.admin.clone();
             if !self.owner.is_empty() {
-                let owner = OwnerLogin::create(&mut source.session, &mut admin, &self.owner, &self.table_objects).await?;
+                let owner =
+                    OwnerLogin::create(&mut source.session, &mut admin, &self.owner, &self.table_objects, &with_code).await?;
                 login = login.unprivileged(&owner.name, &owner.password);
             }
             let login = login.for_tool(primary.loader_dir.join("part.pgpass"), &admin.default_options().await?);
