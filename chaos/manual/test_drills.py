@@ -211,6 +211,7 @@ def test_copy():
     run("db3", f"! {command} --at '{before['time']}'", "…Restored and verified…")
     run("db3", f"rm -r {drop_in}")
     run("db3", f"! {command}", "…has restored other data…")
+    run("db3", f"! {command} --at '{before['time']}' --unsigned skip", "…another choice for --unsigned…")
     Page("backup/pitr").paste("Restore into a new cluster", values=INIT | {"2026-11-21 10:59:59+01": before["time"]})
     assert sql("db3", ROWS) == before["early rows"]
     export = run("db3", "regentctl config export", f"{RELOADABLE}: …", poll=True)

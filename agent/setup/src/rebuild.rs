@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
 pub(crate) use inheritance::Inheritance;
-use inheritance::{Purpose, Unsigned};
+use inheritance::{GivenKey, Purpose, Unsigned};
 use regent_core::Reason;
 use regent_core::configuration::{Configuration, is_secret, secret_reference};
 use regent_node::config::Config;
@@ -101,14 +101,21 @@ impl RebuildOptions {
         self.at.is_none() && self.before.is_none()
     }
 
+    fn purpose(&self, store: String) -> anyhow::Result<Purpose> {
+        if self.replace.is_none() {
+            return Ok(Purpose::Copy);
+        }
+        let read_key = |file: &PathBuf| {
+            anyhow::Ok(GivenKey { text: apply::read(file)?, public_keys: regent_archive::Key::read(file)?.public_keys().clone() })
+        };
+        let options = self.store_options.as_ref().map(apply::read).transpose()?;
+        Ok(Purpose::Replace { store, options, key: self.key.as_ref().map(read_key).transpose()? })
+    }
+
     /// Reads the repository. `None` if no backup is to be restored.
     pub(crate) async fn inspect(&self) -> anyhow::Result<Option<(BackupSource, Inheritance)>> {
         let Some(store) = self.store.clone() else { return Ok(None) };
-        let read = |file: &Option<PathBuf>| file.as_ref().map(apply::read).transpose();
-        let purpose = match self.replace {
-            Some(_) => Purpose::Replace { store, options: read(&self.store_options)?, key: read(&self.key)? },
-            None => Purpose::Copy,
-        };
+        let purpose = self.purpose(store)?;
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("backup-source").args(self.arguments()).args(self.replace.as_ref().map(|_| "--require-lost"));
         // A pipe could fill up while the progress is being read.
@@ -133,6 +140,8 @@ impl RebuildOptions {
             ensure!(self.store.is_none(), Reason::AlreadyBootstrapped.tag(message));
             return Ok(plan);
         };
+        let message = "an interrupted command has made another choice for --unsigned: repeat it, or remove the cluster";
+        ensure!(self.store.is_none() || self.unsigned == inheritance.unsigned, Reason::AlreadyBootstrapped.tag(message));
         if is_restored {
             let earlier = inheritance.selection.join(" ");
             let message = format!("an interrupted command has restored other data ({earlier}): repeat it, or remove the cluster");

@@ -72,15 +72,18 @@ async fn newest_configuration(
     plan: &RestorePlan,
 ) -> anyhow::Result<Option<SavedConfiguration>> {
     let (name, cluster_id, mut newest) = (&plan.record.cluster, split_history_id(&plan.record.id).0, None);
-    for history in store.histories(name).await?.iter().filter(|history| split_history_id(&history.id).0 == cluster_id) {
-        match BackupHistory::open(store, name, &history.id).configuration().await {
+    let mut end = Timestamp::MIN;
+    for record in store.histories(name).await?.iter().filter(|record| split_history_id(&record.id).0 == cluster_id) {
+        let history = BackupHistory::open(store, name, &record.id);
+        end = history.outline().await?.overview().log_end.map_or(end, |own| own.max(end));
+        match history.configuration().await {
             Ok(found) => newest = newest.max(found),
             Err(error) if regent_archive::Damage::from_error(&error).is_some() => eprintln!("WARNING: {error}"),
             Err(error) => return Err(error.into()),
         }
     }
     let key = settings.key_file.as_deref().map(Key::read).transpose()?;
-    newest.map(|(_, stored)| SavedConfiguration::open(&stored, name, key.as_ref())).transpose()
+    newest.map(|(_, stored)| SavedConfiguration::open(&stored, name, key.as_ref(), end)).transpose()
 }
 
 fn interval_s(configuration: Option<&SavedConfiguration>) -> Option<u64> {

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::Context as _;
+use jiff::{SignedDuration, Timestamp};
 use regent_archive::Key;
 use regent_core::EngineKind;
 use regent_core::configuration::{MASK, Values, is_secret};
@@ -25,6 +26,8 @@ pub const APPLICATION_USER: &str = "application.user";
 pub const APPLICATION_DATABASE: &str = "application.database";
 pub const APPLICATION_PASSWORD: &str = "application.password";
 pub const PORT: &str = "port";
+/// The agent signs the configuration again at this interval, so that an old one cannot pass for the current one.
+const RENEWAL: SignedDuration = SignedDuration::from_mins(30);
 /// Whoever reads the configuration has these already.
 const REPOSITORY_KEYS: [&str; 3] = ["backup.store", "backup.options", "backup.key"];
 
@@ -41,13 +44,13 @@ pub struct SavedConfiguration {
     pub has_secret_key: bool,
     /// The members' peer addresses.
     pub peers: BTreeSet<String>,
+    /// The second at which the current [`RENEWAL`] interval began.
+    renewed_s: i64,
     /// The encrypted secrets of `values`, in hexadecimal.
     sealed: String,
     signatures: BTreeSet<String>,
-    /// Whether the reader's secret key has signed it. [`Self::open`] sets this and the next field, whatever is stored.
+    /// Whether the reader's secret key has signed it, about when the archive ends. [`Self::open`] sets this, whatever is stored.
     pub is_signed: bool,
-    /// The public keys of the reader's key file.
-    pub readers_keys: BTreeSet<String>,
 }
 
 /// What `regent init` must know about the backups that it restores.
@@ -78,7 +81,8 @@ impl SavedConfiguration {
             values.insert(key.clone(), configuration::reveal(&host_files.directory, value).with_context(|| key.clone())?);
         }
         values.extend(host_values(host_files).into_iter().map(|(key, value)| (format!("{HOST}{key}"), value)));
-        Ok(Self { values, peers, ..Self::default() })
+        let now = Timestamp::now().as_second();
+        Ok(Self { values, peers, renewed_s: now - now % RENEWAL.as_secs(), ..Self::default() })
     }
 
     /// `config` includes the cluster configuration. Blocking I/O.
@@ -96,7 +100,7 @@ impl SavedConfiguration {
                 secrets.insert(name.clone(), std::mem::replace(value, MASK.to_owned()));
             }
         }
-        let mut stored = Self { values, peers: self.peers.clone(), ..Self::default() };
+        let mut stored = Self { values, peers: self.peers.clone(), renewed_s: self.renewed_s, ..Self::default() };
         if let Some(key) = key {
             stored.sealed = hex::encode(key.encrypt(&serde_json::to_vec(&secrets)?)?);
             (stored.recipients, stored.has_secret_key) = (key.public_keys().clone(), key.can_decrypt());
@@ -107,14 +111,15 @@ impl SavedConfiguration {
 
     /// The name is signed too, because clusters may share a key.
     fn sign(&self, cluster: &str, key: &Key) -> BTreeSet<String> {
-        key.sign(json!([cluster, self.values, self.recipients, self.has_secret_key, self.sealed]).to_string().as_bytes())
+        let Self { values, recipients, has_secret_key, peers, renewed_s, sealed, signatures: _, is_signed: _ } = self;
+        key.sign(json!([cluster, values, recipients, has_secret_key, peers, renewed_s, sealed]).to_string().as_bytes())
     }
 
     /// Reads what the archiver has stored, with the secrets if `key` decrypts them.
-    pub fn open(stored: &[u8], cluster: &str, key: Option<&Key>) -> anyhow::Result<Self> {
+    pub fn open(stored: &[u8], cluster: &str, key: Option<&Key>, archive_end: Timestamp) -> anyhow::Result<Self> {
         let mut saved: Self = serde_json::from_slice(stored)?;
-        saved.is_signed = key.is_some_and(|key| !saved.sign(cluster, key).is_disjoint(&saved.signatures));
-        saved.readers_keys = key.map(|key| key.public_keys().clone()).unwrap_or_default();
+        let is_current = archive_end.as_second().saturating_sub(saved.renewed_s) < RENEWAL.as_secs() * 2;
+        saved.is_signed = is_current && key.is_some_and(|key| !saved.sign(cluster, key).is_disjoint(&saved.signatures));
         let sealed = hex::decode(std::mem::take(&mut saved.sealed))?;
         if let Some(Ok(secrets)) = key.filter(|_| !sealed.is_empty()).map(|key| key.decrypt(&sealed)) {
             saved.values.extend(serde_json::from_slice::<Values>(&secrets)?);
@@ -180,25 +185,30 @@ mod tests {
                 .unwrap();
         assert!(!String::from_utf8_lossy(&stored).contains("hunter2"));
         assert_eq!(
-            Vec::from_iter(SavedConfiguration::open(&stored, "shop", None).unwrap().values.into_values()),
+            Vec::from_iter(SavedConfiguration::open(&stored, "shop", None, Timestamp::MAX).unwrap().values.into_values()),
             [MASK, MASK, "8MB"]
         );
     }
 
     #[test]
-    fn only_the_unchanged_configuration_of_the_same_cluster_counts_as_signed() {
+    fn only_the_unchanged_current_configuration_of_the_same_cluster_counts_as_signed() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX").unwrap();
         let key = Key::read(file.path()).unwrap();
-        let is_signed = |cluster: &str, field: &str, value: Value| {
+        let is_signed_at = |second: i64, cluster: &str, field: &str, value: Value| {
             let mut stored = json!(SavedConfiguration::default().sealed("shop", Some(&key)).unwrap());
             (stored["is_signed"], stored[field]) = (json!(true), value);
-            SavedConfiguration::open(stored.to_string().as_bytes(), cluster, Some(&key)).unwrap().is_signed
+            let end = Timestamp::from_second(second).unwrap();
+            SavedConfiguration::open(stored.to_string().as_bytes(), cluster, Some(&key), end).unwrap().is_signed
         };
+        let is_signed = |cluster, field, value| is_signed_at(3599, cluster, field, value);
         assert!(is_signed("shop", "values", json!({})));
         assert!(!is_signed("other", "values", json!({})));
         assert!(!is_signed("shop", "values", json!({ "tokens.mine": "admin 0" })));
         assert!(!is_signed("shop", "recipients", json!(["age1mine"])));
+        assert!(!is_signed("shop", "peers", json!(["10.0.0.9:7000"])));
+        assert!(!is_signed_at(3600, "shop", "values", json!({})));
+        assert!(!is_signed_at(3600, "shop", "renewed_s", json!(3600)));
         assert!(!is_signed("shop", "signatures", json!([])));
     }
 }

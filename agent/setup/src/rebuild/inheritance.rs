@@ -3,6 +3,8 @@
 //! The server's user can write to the repository, so nothing in it may choose what root runs or which files it writes.
 //! What grants a privilege needs the secret key's signature, or else the operator's word.
 
+use std::collections::BTreeSet;
+
 use regent_core::configuration::{MASK, SETTINGS, Values, is_secret, section};
 use regent_core::server_settings::{self, TRUST_FUNCTION_CREATORS, variable_name};
 use regent_core::{EngineKind, Settings};
@@ -18,21 +20,29 @@ use crate::{CLIENT_MAPS, CLIENT_RULES, ETC, config_text};
 
 /// With these keys, a copy would archive or notify in its source's place, or let in the same people.
 const SOURCES_OWN: [&str; 4] = ["backup.", "notifications.", "tokens.", "parameters.archive_"];
-const UNSIGNED_REFUSAL: &str = "the stored configuration has no valid signature, which takes a secret backup key on the \
+const UNSIGNED_REFUSAL: &str = "the stored configuration has no current signature, which takes a secret backup key on the \
     members. So anyone who could write to the repository may have added these entries. Nothing was changed: check them, and \
     repeat with `--unsigned keep` or `--unsigned skip`";
+const PUBLIC_KEY_NOTE: &str = "The members have only the public backup key, so they run no restore drills. To give them the \
+    secret key, run `regentctl config set --from-file backup.key=FILE`.";
 
 pub(super) enum Purpose {
     /// The repository's URL, and the contents of its files.
     Replace {
         store: String,
         options: Option<String>,
-        key: Option<String>,
+        key: Option<GivenKey>,
     },
     Copy,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+/// The operator's key file.
+pub(super) struct GivenKey {
+    pub(super) text: String,
+    pub(super) public_keys: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 pub(super) enum Unsigned {
     /// Restore them: only trusted people could write to the repository.
     Keep,
@@ -55,6 +65,10 @@ pub(crate) struct Inheritance {
     /// The arguments that have selected the data.
     #[serde(default)]
     pub(super) selection: Vec<String>,
+    #[serde(default)]
+    pub(super) unsigned: Option<Unsigned>,
+    #[serde(default)]
+    has_public_key_only: bool,
 }
 
 fn parameters(values: &Values) -> impl Iterator<Item = (&str, &String)> {
@@ -65,7 +79,7 @@ impl Inheritance {
     pub(super) fn of(source: &BackupSource, purpose: Purpose, unsigned: Option<Unsigned>) -> Result<Self, String> {
         let (mut saved, is_copy) = (source.configuration.clone().unwrap_or_default(), matches!(purpose, Purpose::Copy));
         let settings = Settings::initial_document(&saved.values)?;
-        let mut new = Self { settings, has_configuration: source.configuration.is_some(), is_copy, ..Self::default() };
+        let mut new = Self { settings, has_configuration: source.configuration.is_some(), is_copy, unsigned, ..Self::default() };
         if source.configuration.is_none() {
             source
                 .parameters
@@ -75,7 +89,8 @@ impl Inheritance {
         // The cluster's values come last, and win.
         let (host, cluster): (Vec<_>, Vec<_>) = saved.values.iter().partition(|(key, _)| key.starts_with(HOST));
         host.into_iter().chain(cluster).for_each(|(key, value)| new.take(source.engine, key, value));
-        if !saved.is_signed && unsigned != Some(Unsigned::Keep) {
+        let is_trusted = saved.is_signed || unsigned == Some(Unsigned::Keep);
+        if !is_trusted {
             let grants = [new.remove_grants(source.engine), remove_foreign_recipients(&mut saved, &purpose)].concat();
             if !grants.is_empty() && unsigned.is_none() {
                 return Err(format!("{UNSIGNED_REFUSAL}:\n  {}", grants.join("\n  ")));
@@ -87,7 +102,10 @@ impl Inheritance {
         new.cluster.retain(|key, _| section(key) != "notifications" || has_url(key));
         if let Purpose::Replace { store, options, key } = purpose {
             policy::check(source.engine, "backup.store", &store)?;
-            let repository = [("store", Some(store)), ("options", options), ("key", key.map(|key| backup_key(key, &saved)))];
+            let gives_secret_key = is_trusted && (saved.has_secret_key || saved.recipients.is_empty());
+            new.has_public_key_only = key.is_some() && !gives_secret_key;
+            let key = key.map(|key| backup_key(key, saved.recipients, gives_secret_key));
+            let repository = [("store", Some(store)), ("options", options), ("key", key)];
             new.cluster.extend(repository.into_iter().filter_map(|(name, value)| Some((format!("backup.{name}"), value?))));
         }
         Ok(new)
@@ -183,6 +201,7 @@ impl Inheritance {
             (self.is_copy, "This copy takes no backups, sends no notifications and runs no scheduled events.".to_owned()),
             (!self.has_configuration, "The backups have no configuration: set it again with `regentctl config`.".to_owned()),
             (self.application().is_none(), "Applications keep their passwords, but no file on this host has them.".to_owned()),
+            (self.has_public_key_only, PUBLIC_KEY_NOTE.to_owned()),
             (!tokens.is_empty(), format!("These API tokens stay valid: {}.", tokens.join(", "))),
             (!self.is_latest, "Accounts that you made by hand are as at the recovery target: see the notes above.".to_owned()),
             (true, format!("The CA, the shared token and the superuser's password are new, and are in {ETC}.")),
@@ -193,16 +212,19 @@ impl Inheritance {
 
 /// Removes and describes the public keys, other than the operator's own, that could read the new cluster's backups.
 fn remove_foreign_recipients(saved: &mut SavedConfiguration, purpose: &Purpose) -> Vec<String> {
-    let Purpose::Replace { key: Some(_), .. } = purpose else { return Vec::new() };
-    let foreign = saved.recipients.extract_if(.., |recipient| !saved.readers_keys.contains(recipient));
+    let Purpose::Replace { key: Some(key), .. } = purpose else { return Vec::new() };
+    let foreign = saved.recipients.extract_if(.., |recipient| !key.public_keys.contains(recipient));
     foreign.map(|recipient| format!("backup.key {recipient:?}")).collect()
 }
 
-/// The new members encrypt to the same keys as the lost ones, and get the `given` secret key only if those had one.
-fn backup_key(given: String, saved: &SavedConfiguration) -> String {
-    let own = (saved.has_secret_key || saved.recipients.is_empty()).then_some(given);
-    let others = saved.recipients.iter().filter(|key| own.as_ref().is_none_or(|own| !own.contains(*key))).cloned();
-    own.clone().into_iter().chain(others).collect::<Vec<_>>().join("\n")
+/// The new members encrypt to the same keys as the lost ones, if those are known.
+fn backup_key(given: GivenKey, recipients: BTreeSet<String>, gives_secret_key: bool) -> String {
+    let lines: Vec<String> = match gives_secret_key {
+        true => [given.text].into_iter().chain(recipients.difference(&given.public_keys).cloned()).collect(),
+        false if recipients.is_empty() => given.public_keys.into_iter().collect(),
+        false => recipients.into_iter().collect(),
+    };
+    lines.join("\n")
 }
 
 #[cfg(test)]
@@ -223,20 +245,24 @@ mod tests {
         let values = json!({
             "tokens.mine": format!("admin {}", "0".repeat(64)), "host.parameters.mandatory_roles": "root", "parameters.back_log": "9",
         });
-        let source = source(json!({ "values": values, "recipients": ["age1mine", "age1yours"], "readers_keys": ["age1yours"] }));
-        let replace = || Purpose::Replace { store: "s3://backups".to_owned(), options: None, key: Some("SECRET".to_owned()) };
-        let refusal = Inheritance::of(&source, replace(), None).err().unwrap();
+        let source = source(json!({ "values": values, "recipients": ["age1mine", "age1yours"] }));
+        let refusal = Inheritance::of(&source, replace_with_key(), None).err().unwrap();
         assert!(["tokens.mine", "mandatory_roles \"root\"", "age1mine"].iter().all(|entry| refusal.contains(entry)), "{refusal}");
-        let skipped = Inheritance::of(&source, replace(), Some(Unsigned::Skip)).unwrap();
+        let skipped = Inheritance::of(&source, replace_with_key(), Some(Unsigned::Skip)).unwrap();
         assert_eq!(skipped.missing, ["parameters.mandatory_roles", "tokens.mine", "backup.key"]);
         let rest = json!({ "backup.key": "age1yours", "backup.store": "s3://backups", "parameters.back_log": "9" });
         assert_eq!((json!(skipped.cluster), json!(skipped.host)), (rest, json!({})));
-        let kept = Inheritance::of(&source, replace(), Some(Unsigned::Keep)).unwrap();
+        let kept = Inheritance::of(&source, replace_with_key(), Some(Unsigned::Keep)).unwrap();
         assert_eq!((&*kept.host["parameters.mandatory_roles"], &*kept.cluster["backup.key"]), ("root", "age1mine\nage1yours"));
     }
 
     fn replace() -> Purpose {
         Purpose::Replace { store: "s3://backups".to_owned(), options: None, key: None }
+    }
+
+    fn replace_with_key() -> Purpose {
+        let key = GivenKey { text: "SECRET".to_owned(), public_keys: ["age1yours".to_owned()].into() };
+        Purpose::Replace { store: "s3://backups".to_owned(), options: None, key: Some(key) }
     }
 
     #[test]
@@ -276,11 +302,14 @@ mod tests {
     }
 
     #[test]
-    fn members_that_could_not_decrypt_do_not_get_the_secret_key() {
-        let key = |has_secret_key: bool| {
-            let saved = json!({ "recipients": ["age1one", "age1two"], "has_secret_key": has_secret_key });
-            backup_key("# public key: age1one\nSECRET".to_owned(), &serde_json::from_value(saved).unwrap())
+    fn members_get_the_secret_key_only_by_a_signature_or_the_operators_word() {
+        let key = |configuration: Value, unsigned| {
+            Inheritance::of(&source(configuration), replace_with_key(), unsigned).unwrap().cluster["backup.key"].clone()
         };
-        assert_eq!([key(false), key(true)], ["age1one\nage1two", "# public key: age1one\nSECRET\nage1two"]);
+        let signed = |has: bool| json!({ "recipients": ["age1one", "age1yours"], "has_secret_key": has, "is_signed": true });
+        assert_eq!([key(signed(false), None), key(signed(true), None)], ["age1one\nage1yours", "SECRET\nage1one"]);
+        for unsigned in [json!({ "recipients": ["age1yours"], "has_secret_key": true }), json!({}), Value::Null] {
+            assert_eq!([key(unsigned.clone(), None), key(unsigned, Some(Unsigned::Keep))], ["age1yours", "SECRET"]);
+        }
     }
 }
