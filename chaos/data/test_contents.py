@@ -5,7 +5,7 @@ import re
 import pytest
 from backups import start_with_one_backup, wait_for_status, wait_red
 from cluster import Cluster
-from commands import error_of, run
+from commands import error_of, run, wait_for
 from machine import POSTGRES
 from operating import crash_the_primary, wait_in_sync
 from workload import repeating
@@ -72,5 +72,8 @@ def test_drill_that_compares_nothing_does_not_count_as_passed(cluster):
     wait_for_status(cluster, "the drill's caveat", lambda seen: seen.get("drill_not_compared"))
     assert "compared no rows" in cluster.ctl("backup", "status")
     assert "compared no rows" in error_of(lambda: cluster.ctl("doctor"))
+    metrics = run("curl", "-fsS", "--noproxy", "*", f"http://127.0.0.1:{cluster.primary().ports['api']}/metrics")
+    assert re.search(r"^regent_backup_drill_not_compared\S* 1$", metrics, re.MULTILINE)
+    wait_for("the journal's entry", lambda: "but compared no rows" in cluster.ctl("audit"))
     assert "The drill passed" in drill(cluster)
     wait_for_status(cluster, "the next drill", lambda seen: "drill_not_compared" not in seen)

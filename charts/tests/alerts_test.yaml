@@ -829,6 +829,18 @@ tests:
         expr: 'ALERTS{alertname="RegentRestoreDrillFailed", alertstate="firing"}'
         exp_samples:
           - { labels: 'ALERTS{alertname="RegentRestoreDrillFailed", alertstate="firing", cluster="c", namespace="shop", severity="critical"}', value: 1 }
+  - name: RegentRestoreDrillNotCompared, ten minutes after such a drill
+    interval: 1m
+    input_series:
+      - { series: 'regent_backup_drill_not_compared{namespace="shop",cluster="c",member="c-0"}', values: '0x15 1x30' }
+    promql_expr_test:
+      - eval_time: 20m
+        expr: 'ALERTS{alertname="RegentRestoreDrillNotCompared", alertstate="firing"}'
+        exp_samples: []
+      - eval_time: 30m
+        expr: 'ALERTS{alertname="RegentRestoreDrillNotCompared", alertstate="firing"}'
+        exp_samples:
+          - { labels: 'ALERTS{alertname="RegentRestoreDrillNotCompared", alertstate="firing", cluster="c", namespace="shop", severity="warning"}', value: 1 }
   - name: RegentConnectionsNearLimit, when clients need nearly all connections for five minutes
     interval: 15s
     input_series:

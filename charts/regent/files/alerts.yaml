@@ -390,6 +390,14 @@ groups:
           summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the last restore or restore drill failed"
           description: The backups may not be restorable. regentctl backup status gives the cause.
           runbook: docs/backup/backups.md#restore-drills
+      - alert: RegentRestoreDrillNotCompared
+        expr: max by (namespace, cluster) (regent_backup_drill_not_compared) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the last restore drill compared no rows"
+          description: The backup opens, but its contents are unproven. regentctl backup status gives the cause.
+          runbook: docs/backup/backups.md#restore-drills
       - alert: RegentBackupProblem
         expr: max by (namespace, cluster) (regent_backup_problem) > 0
         for: 10m

@@ -90,7 +90,7 @@ impl Handler {
                 }
             },
             _ => {
-                self.metrics.backup.observe(backend.backups().await.as_ref());
+                self.metrics.backup.observe_with_comparison(backend.backups_with_comparison().await.as_ref());
                 self.metrics.observe(&backend.member(), &cluster);
                 let text = TextEncoder::new().encode_to_string(&audience.filter_metrics(self.metrics.gather()));
                 encoded_reply(audience, prometheus::TEXT_FORMAT, text)

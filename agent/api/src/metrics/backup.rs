@@ -1,7 +1,7 @@
 //! Backup metrics. Only the primary has them, because its archiver uploads the WAL or binlog.
 
 use prometheus::{Error, GaugeVec, IntCounterVec, Registry};
-use regent_core::backup::{BackupStatus, Requests};
+use regent_core::backup::{BackupStatus, Requests, WithComparison};
 
 use super::register::{counters, gauges, mirror_counter};
 
@@ -16,6 +16,7 @@ pub struct BackupMetrics {
     backups_taken_ratio: GaugeVec,
     drill_at: GaugeVec,
     drill_failed: GaugeVec,
+    drill_not_compared: GaugeVec,
     drill_duration: GaugeVec,
     problem: GaugeVec,
     damaged_objects: GaugeVec,
@@ -49,6 +50,7 @@ impl BackupMetrics {
             )?,
             drill_at: optional("regent_backup_drill_timestamp_seconds", "When the last restore drill ended; 0: never.")?,
             drill_failed: optional("regent_backup_drill_failed", "1 if the last restore drill, or a later restore, failed.")?,
+            drill_not_compared: optional("regent_backup_drill_not_compared", "1 if the last restore drill compared no rows.")?,
             drill_duration: optional("regent_backup_drill_duration_seconds", "How long the restore of the last drill took.")?,
             problem: optional("regent_backup_problem", "1 if the backup status reports a problem.")?,
             damaged_objects: optional(
@@ -70,6 +72,13 @@ impl BackupMetrics {
         })
     }
 
+    /// [`Self::observe`], and what only a [`WithComparison`] has.
+    pub(crate) fn observe_with_comparison(&self, status: Option<&WithComparison<BackupStatus>>) {
+        self.observe(status.map(|status| &status.inner));
+        let status = status.filter(|status| status.archives);
+        set(&self.drill_not_compared, status.map(|status| f64::from(!status.drill_not_compared.is_empty())));
+    }
+
     /// Updates the metrics from the archiver's status. The gauges are exported only while this member's archiver uploads the WAL
     /// or binlog.
     pub fn observe(&self, status: Option<&BackupStatus>) {
@@ -80,10 +89,6 @@ impl BackupMetrics {
             }
         }
         let status = status.filter(|status| status.archives);
-        let set = |gauge: &GaugeVec, value: Option<f64>| match value {
-            Some(value) => gauge.with_label_values::<&str>(&[]).set(value),
-            None => gauge.reset(),
-        };
         let seconds = |ms: u64| ms as f64 / 1000.0;
         let newest = |status: &BackupStatus, verified: bool| {
             let base = status.bases.iter().rfind(|base| base.is_usable() && (base.verified || !verified));
@@ -109,5 +114,12 @@ impl BackupMetrics {
         set(&self.drill_at, drill.as_ref().map(|drill| seconds(drill.at_ms)));
         set(&self.drill_failed, drill.as_ref().map(|drill| f64::from(!drill.error.is_empty())));
         set(&self.drill_duration, drill.as_ref().map(|drill| seconds(drill.duration_ms)));
+    }
+}
+
+fn set(gauge: &GaugeVec, value: Option<f64>) {
+    match value {
+        Some(value) => gauge.with_label_values::<&str>(&[]).set(value),
+        None => gauge.reset(),
     }
 }

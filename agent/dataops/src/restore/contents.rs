@@ -6,10 +6,11 @@
 //! ```
 //!
 //! A chunk can also change and change back between the reads. So a difference in a table with updates or deletes in that time is
-//! only a suspicion, which the drill confirms by repeating itself.
+//! only a suspicion. It is dropped if the primary shows the restored digest later. Otherwise the drill repeats itself.
 
 mod primary;
 mod sample;
+mod suspects;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,6 +25,7 @@ use regent_core::verify::{ChunkDigest, Table, TableChunk, Tables};
 use regent_engine::verify::Contents;
 use regent_engine::{EngineError, Fault};
 use regent_node::config::Config;
+pub(super) use suspects::{Suspects, Verdict};
 use tokio::time::{Instant, sleep};
 
 use super::plan::RestorePlan;
@@ -42,6 +44,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// The primary's content at the end of a plan.
 pub(super) struct Expected {
+    primary: Primary,
     version: String,
     chunks: Vec<(TableChunk, ChunkDigest)>,
     /// The tables with updates or deletes between the reads.
@@ -54,7 +57,9 @@ pub(super) struct Comparison {
     /// A lower bound: chunks can overlap, so only the largest of each table counts.
     pub(super) rows: u64,
     pub(super) differing: Vec<Table>,
-    pub(super) suspected: Vec<Table>,
+    /// The differing chunks of changing tables.
+    suspected: Vec<TableChunk>,
+    equal: Vec<TableChunk>,
 }
 
 /// Marks the error of a sample that the primary had agreed to.
@@ -67,7 +72,7 @@ pub(super) async fn record(
     config: &Config,
     plan: &mut RestorePlan,
     replan: impl AsyncFn() -> anyhow::Result<RestorePlan>,
-    suspects: &[Table],
+    suspects: &Suspects,
 ) -> anyhow::Result<Expected> {
     let primary = Primary::new(config)?;
     let (listed, mut attempts) = (primary.tables().await?, 1..SAMPLE_ATTEMPTS);
@@ -85,13 +90,14 @@ async fn sample(
     (primary, listed): (&Primary, Tables),
     plan: &mut RestorePlan,
     replan: impl AsyncFn() -> anyhow::Result<RestorePlan>,
-    suspects: &[Table],
+    suspects: &Suspects,
 ) -> anyhow::Result<Expected> {
     let before = plan.recovery_plan.reaches.clone();
     let recent = changed_tables(config, plan, recent_start(plan), plan.recovery_plan.position.clone()).await?;
     let recent = recent.into_iter().map(|(table, activity)| (table, activity.rows)).collect();
     let (mut chunks, mut position, deadline) = (Vec::new(), None, Instant::now() + SAMPLE_TIME);
-    let mut queue = sample::Queue::new(sample::tables(suspects, recent, listed.tables, regent_node::random::number()));
+    let tables = sample::tables(&suspects.tables(), recent, listed.tables, regent_node::random::number());
+    let mut queue = sample::Queue::new(&suspects.chunks, tables);
     while let Some(chunk) = queue.next().filter(|_| Instant::now() < deadline) {
         let Some(read) = primary.read(&chunk).await? else { continue };
         position = Some(read.position.clone());
@@ -109,7 +115,7 @@ async fn sample(
     primary.retain_unchanged(&mut chunks).await?;
     let changed = changed_tables(config, plan, since, before).await?;
     let changing = changed.into_iter().filter(|(_, activity)| activity.may_revert).map(|(table, _)| table).collect();
-    Ok(Expected { version: listed.version, chunks, changing })
+    Ok(Expected { primary: primary.clone(), version: listed.version, chunks, changing })
 }
 
 /// Whether the archive has all that the read at `position` has seen.
@@ -176,9 +182,13 @@ impl Expected {
         }
         let mut results = Vec::new();
         for (chunk, expected) in &self.chunks {
-            results.extend(read_restored(restored, chunk).await?.map(|found| (&chunk.table, expected, found)));
+            let Some(found) = read_restored(restored, chunk).await? else { continue };
+            let is_equal = found == *expected || self.changing.contains(&chunk.table) && self.primary.shows(chunk, &found).await;
+            let rows = if let ChunkDigest::Rows { rows, .. } = found { rows } else { 0 };
+            results.push((chunk, is_equal.then_some(rows)));
         }
         restored.disconnect();
+        results.sort_by_key(|(chunk, _)| &chunk.table);
         Ok((!results.is_empty()).then(|| judge(&results, &self.changing)).context("no table had rows that stood still"))
     }
 }
@@ -194,17 +204,18 @@ async fn read_restored(restored: &dyn Contents, chunk: &TableChunk) -> Result<Op
     Ok(None)
 }
 
-/// Each result has the table, the primary's digest and the restored one. A table's results are consecutive.
-fn judge(results: &[(&Table, &ChunkDigest, ChunkDigest)], changing: &[Table]) -> Comparison {
+/// Each result has a chunk, and its number of rows if it is equal. A table's results are consecutive.
+fn judge(results: &[(&TableChunk, Option<u64>)], changing: &[Table]) -> Comparison {
     let mut comparison = Comparison::default();
-    for chunks in results.chunk_by(|one, next| one.0 == next.0) {
-        let table = chunks[0].0;
-        if chunks.iter().all(|(_, expected, found)| *expected == found) {
-            let rows = |(.., found): &(_, _, ChunkDigest)| if let ChunkDigest::Rows { rows, .. } = found { *rows } else { 0 };
+    for chunks in results.chunk_by(|one, next| one.0.table == next.0.table) {
+        let table = &chunks[0].0.table;
+        let with_result = |is_equal| chunks.iter().filter(move |(_, rows)| rows.is_some() == is_equal).map(|each| each.0.clone());
+        comparison.equal.extend(with_result(true));
+        if with_result(false).next().is_none() {
             comparison.tables += 1;
-            comparison.rows += chunks.iter().map(rows).max().unwrap_or(0);
+            comparison.rows += chunks.iter().filter_map(|(_, rows)| *rows).max().unwrap_or(0);
         } else if changing.contains(table) {
-            comparison.suspected.push(table.clone());
+            comparison.suspected.extend(with_result(false));
         } else {
             comparison.differing.push(table.clone());
         }
@@ -214,21 +225,19 @@ fn judge(results: &[(&Table, &ChunkDigest, ChunkDigest)], changing: &[Table]) ->
 
 #[cfg(test)]
 mod tests {
+    use regent_core::verify::ChunkEnd;
+
     use super::*;
+
+    pub(super) fn chunk(name: &str) -> TableChunk {
+        TableChunk { table: Table { name: name.to_owned(), ..Table::default() }, after: None, until: ChunkEnd::End }
+    }
 
     #[test]
     fn difference_is_only_suspected_in_a_table_whose_rows_may_have_changed_back() {
-        let [equal, quiet, queue] = ["equal", "quiet", "queue"].map(|name| Table { name: name.to_owned(), ..Table::default() });
-        let digest = |digest: &str| ChunkDigest::Rows { rows: 5, digest: digest.to_owned() };
-        let live = digest("1");
-        let results = [
-            (&equal, &live, digest("1")),
-            (&equal, &live, digest("1")),
-            (&quiet, &live, digest("1")),
-            (&quiet, &live, digest("2")),
-            (&queue, &live, digest("2")),
-        ];
-        let expected = Comparison { tables: 1, rows: 5, differing: vec![quiet.clone()], suspected: vec![queue.clone()] };
-        assert_eq!(judge(&results, &[equal.clone(), queue.clone()]), expected);
+        let [equal, quiet, queue] = ["equal", "quiet", "queue"].map(chunk);
+        let results = [(&equal, Some(5)), (&equal, Some(3)), (&quiet, Some(5)), (&quiet, None), (&queue, None)];
+        let found = judge(&results, &[equal.table.clone(), queue.table.clone()]);
+        assert_eq!((found.tables, found.rows, found.differing, found.suspected), (1, 5, vec![quiet.table], vec![queue]));
     }
 }

@@ -15,7 +15,7 @@ use regent_node::server::temporary::TemporaryServer;
 use serde::Serialize;
 
 use super::app_password;
-use super::contents::{self, Comparison, Expected, Interrupted};
+use super::contents::{self, Comparison, Expected, Interrupted, Suspects, Verdict};
 use super::plan::{RestorePlan, Unrestorable};
 use super::temporary;
 use crate::command::{Cancelled, cancellable};
@@ -23,9 +23,8 @@ use crate::scratch;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const MAX_ERROR_CHARS: usize = 600;
-/// A changing table must differ in this many restores. See [`contents`].
-const MAX_ATTEMPTS: u32 = 3;
 
+const SAME_POSITION: &str = "the primary's at the same position";
 const NO_SPACE_MESSAGE: &str = "not enough disk space for a restore drill: use a larger scratch directory (backup.scratch) or a backup \
     host (backup.member), or set backup.drill_at to \"off\" and run `regent verify-backup` on another machine";
 
@@ -56,7 +55,7 @@ pub(super) struct Report {
 pub(super) async fn run(config: &Config, me: MemberId, plan: &RestorePlan) -> anyhow::Result<Report> {
     let _task_lock = scratch::TaskLock::acquire(config, scratch::DRILL_SUFFIX)?;
     let expected = Err(anyhow::anyhow!("only a member's drill of its own backups can ask the primary"));
-    record_success(config, plan, attempt((config, me), plan, expected, &[]).await?).await
+    record_success(config, plan, attempt((config, me), plan, expected, &mut Suspects::default()).await?).await
 }
 
 /// Like [`run`], and compares the contents with the primary's. `replan` plans again, up to the present end of the archive.
@@ -67,7 +66,7 @@ pub(super) async fn run_and_compare(
     replan: impl AsyncFn() -> anyhow::Result<RestorePlan>,
 ) -> anyhow::Result<Report> {
     let _task_lock = scratch::TaskLock::acquire(config, scratch::DRILL_SUFFIX)?;
-    let (mut suspects, mut attempts) = (Vec::new(), 1..);
+    let mut suspects = Suspects::default();
     loop {
         let expected = match plan.shortfalls.is_empty() {
             true => cancellable(Box::pin(contents::record(config, &mut plan, &replan, &suspects))).await,
@@ -77,18 +76,13 @@ pub(super) async fn run_and_compare(
             bail!(Cancelled);
         }
         let is_interrupted = expected.as_ref().is_err_and(anyhow::Error::is::<Interrupted>);
-        let number = attempts.next();
-        let confirms = if number == Some(MAX_ATTEMPTS) { &suspects[..] } else { &[] };
-        let mut report = attempt((config, me), &plan, expected, confirms).await?;
-        report.suspects.retain(|table| number == Some(1) || suspects.contains(table));
+        let report = attempt((config, me), &plan, expected, &mut suspects).await?;
         if report.suspects.is_empty() {
             let report = record_success(config, &plan, report).await?;
-            // A table that may differ must not pass because its second comparison was impossible.
-            ensure!(report.not_compared.is_none() || !is_interrupted && suspects.is_empty(), "{report}");
+            ensure!(!is_interrupted, "{report}");
             return Ok(report);
         }
-        suspects = report.suspects;
-        println!("{} may differ, but changed during the comparison. Repeating the drill.", list(&suspects));
+        println!("{} may differ, but changed during the comparison. Repeating the drill.", list(&report.suspects));
     }
 }
 
@@ -96,8 +90,12 @@ fn list(tables: &[Table]) -> String {
     tables.iter().map(|table| Reason::escape(&table.to_string())).collect::<Vec<_>>().join(", ")
 }
 
-/// Fails if a table differs. A suspicion counts as a difference in the tables that it `confirms`.
-async fn compare(server: &TemporaryServer, expected: anyhow::Result<Expected>, confirms: &[Table]) -> anyhow::Result<Report> {
+/// Fails if a table differs, or if this was the last attempt to clear one.
+async fn compare(
+    server: &TemporaryServer,
+    expected: anyhow::Result<Expected>,
+    suspects: &mut Suspects,
+) -> anyhow::Result<Report> {
     let reader = server.engine().checksum_reader().context("this engine has no digests")?;
     if server.engine().kind() == EngineKind::Mysql {
         // Its offline mode also refuses the account that reads the digests.
@@ -107,14 +105,20 @@ async fn compare(server: &TemporaryServer, expected: anyhow::Result<Expected>, c
         Ok(expected) => expected.compare(&*reader).await.context("the restored rows cannot be compared")?,
         Err(error) => Err(error),
     };
-    let Comparison { tables, rows, mut differing, suspected } = match comparison {
-        Ok(comparison) => comparison,
-        Err(error) => return Ok(Report { not_compared: Some(format!("{error:#}")), ..Report::default() }),
+    let not_compared = comparison.as_ref().err().map(|error| format!("{error:#}"));
+    let comparison: Comparison = comparison.unwrap_or_default();
+    let suspects = match suspects.after(&comparison) {
+        Verdict::NoDifference => Vec::new(),
+        Verdict::Repeat(tables) => tables,
+        Verdict::Differs(tables) => {
+            bail!(Reason::DataMismatch.tag(format!("the restored rows differ from {SAME_POSITION}, in {}", list(&tables))))
+        }
+        Verdict::MayDiffer(tables) => bail!(
+            "the restored rows of {} may differ from {SAME_POSITION}, and changed too often to tell: repeat the drill at a quiet time",
+            list(&tables)
+        ),
     };
-    differing.extend(suspected.iter().filter(|table| confirms.contains(table)).cloned());
-    let message = || format!("the restored rows differ from the primary's at the same position, in {}", list(&differing));
-    ensure!(differing.is_empty(), Reason::DataMismatch.tag(message()));
-    Ok(Report { compared_tables: tables, compared_rows: rows, suspects: suspected, ..Report::default() })
+    Ok(Report { compared_tables: comparison.tables, compared_rows: comparison.rows, not_compared, suspects, ..Report::default() })
 }
 
 /// One restore. It records a failure, but no success.
@@ -122,7 +126,7 @@ async fn attempt(
     (config, me): (&Config, MemberId),
     plan: &RestorePlan,
     expected: anyhow::Result<Expected>,
-    confirms: &[Table],
+    suspects: &mut Suspects,
 ) -> anyhow::Result<Report> {
     if !plan.shortfalls.is_empty() {
         let error =
@@ -135,7 +139,7 @@ async fn attempt(
         let took = started.elapsed();
         let ops = server.engine().temporary_server_ops().context("this engine has no drill")?;
         let tables = ops.scan_all_tables(READ_TIMEOUT).await?;
-        let compared = compare(server, expected, confirms).await?;
+        let compared = compare(server, expected, suspects).await?;
         let read = started.elapsed();
         if plan.base.verified.is_none() {
             ops.smoke_test(READ_TIMEOUT).await.context("the restored copy cannot be written to")?;

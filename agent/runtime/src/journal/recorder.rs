@@ -7,9 +7,9 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use regent_archive::Schedule;
-use regent_journal::Event;
 use regent_journal::uptime::Span;
 use regent_journal::watch::{BackupPlan, Status, Watch};
+use regent_journal::{Event, Restore};
 use regent_node::clock;
 use regent_node::config::Config;
 use regent_node::state::{backup_status, disposals, journal_outbox};
@@ -122,8 +122,15 @@ impl Recorder {
 
     fn append(&self, events: impl IntoIterator<Item = (u64, Event)>) {
         for (at_ms, event) in events {
-            self.append_one(at_ms, event.summary(), event);
+            self.append_one(at_ms, event.summary() + &self.drill_caveat(&event).unwrap_or_default(), event);
         }
+    }
+
+    /// The released event has no field for this.
+    fn drill_caveat(&self, event: &Event) -> Option<String> {
+        let Event::Restore(Restore { drill: true, .. }) = event else { return None };
+        let reason = backup_status::read_with_comparison(&self.shared.exchange_dir)?.drill_not_compared;
+        (!reason.is_empty()).then(|| format!(", but compared no rows: {reason}"))
     }
 
     fn append_one(&self, at_ms: u64, summary: String, event: Event) {

@@ -15,7 +15,11 @@ use tokio::time::{Instant, sleep, timeout};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a repetition of all reads may take. The other chunks leave the sample.
 const SWEEP_TIME: Duration = Duration::from_secs(60);
+/// How often [`Primary::shows`] looks, and the pause in between.
+const LOOKS: u32 = 20;
+const LOOK_INTERVAL: Duration = Duration::from_millis(170);
 
+#[derive(Clone)]
 pub(super) struct Primary {
     exchange: PathBuf,
     digest_version: u8,
@@ -52,6 +56,18 @@ impl Primary {
             }
         }
         Ok(())
+    }
+
+    /// Whether the chunk takes on `digest` soon, as rows do that go back and forth.
+    pub(super) async fn shows(&self, chunk: &TableChunk, digest: &ChunkDigest) -> bool {
+        for _ in 0..LOOKS {
+            match self.read(chunk).await {
+                Ok(Some(read)) if read.seen == *digest => return true,
+                Ok(Some(_)) => sleep(LOOK_INTERVAL).await,
+                _ => break,
+            }
+        }
+        false
     }
 
     pub(super) async fn upload(&self) -> anyhow::Result<()> {

@@ -34,15 +34,15 @@ pub(super) fn tables(suspects: &[Table], mut recent: Vec<(Table, u64)>, mut list
 pub(super) struct Queue(VecDeque<TableChunk>);
 
 impl Queue {
-    pub(super) fn new(tables: Vec<Table>) -> Self {
-        Self(tables.into_iter().map(|table| chunk(table, None, LARGE_CHUNK, None)).collect())
+    pub(super) fn new(suspects: &[TableChunk], tables: Vec<Table>) -> Self {
+        Self(suspects.iter().cloned().chain(tables.into_iter().map(|table| chunk(table, None, LARGE_CHUNK, None))).collect())
     }
 
     pub(super) fn next(&mut self) -> Option<TableChunk> {
         self.0.pop_front()
     }
 
-    /// Returns the chunk with fixed bounds, and its digest. An empty chunk is left out, because a queue looks like that.
+    /// Returns the chunk with fixed bounds, and its digest. An empty new chunk is left out, because a queue looks like that.
     pub(super) fn on_read(&mut self, asked: TableChunk, read: ChunkRead, random: u64) -> Option<(TableChunk, ChunkDigest)> {
         let rows = if let ChunkDigest::Rows { rows, .. } = read.seen { rows } else { 0 };
         let is_first = matches!(asked.until, ChunkEnd::Rows { end: None, .. });
@@ -53,6 +53,9 @@ impl Queue {
             for (after, most) in large.map(|after| (Some(after), LARGE_CHUNK)).chain([(inside(random >> 32), SMALL_CHUNK)]) {
                 self.0.push_front(chunk(asked.table.clone(), after, most, Some(end.clone())));
             }
+        }
+        if !matches!(asked.until, ChunkEnd::Rows { .. }) {
+            return Some((asked, read.seen));
         }
         (rows > 0).then(|| (TableChunk { until: read.until.map_or(ChunkEnd::End, ChunkEnd::Key), ..asked }, read.seen))
     }
@@ -90,7 +93,7 @@ mod tests {
     #[test]
     fn large_table_is_also_read_at_its_end_where_new_rows_are() {
         let key = |id: &str| Some(vec!["id".to_owned(), id.to_owned()]);
-        let mut queue = Queue::new(vec![table("orders")]);
+        let mut queue = Queue::new(&[], vec![table("orders")]);
         let (first, seen) = (queue.next().unwrap(), ChunkDigest::Rows { rows: 2000, digest: String::new() });
         queue.on_read(first, ChunkRead { until: key("2000"), end: key("1000000"), ..ChunkRead::new(seen) }, 250 << 32);
         let starts: Vec<_> = std::iter::from_fn(|| queue.next()).map(|chunk| chunk.after).collect();
