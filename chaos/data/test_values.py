@@ -23,6 +23,8 @@ from workload import Workload, Writer
 COMMITS_PER_PRIMARY = 400
 # The archiver samples MariaDB's binlog every 10 ms, and later on a busy machine.
 SAMPLE_SECONDS = 0.25
+# One upload interval, and a failover on a busy machine.
+UNSAMPLED_SECONDS = 15
 
 
 def switch_over(cluster, *options):
@@ -61,7 +63,7 @@ def change_primaries(cluster, workload):
 
 
 def draw_targets(record, promotions):
-    """Returns named times: at each promotion, three shortly after it, and six that are spread over the whole run."""
+    """Returns named times: at each promotion, one shortly before and three after it, and six spread over the whole run."""
     draw, targets = random.Random(SEED), {}
     commits = sorted(each.acknowledged for each in record.transactions if each.acknowledged < time.time())
 
@@ -71,6 +73,8 @@ def draw_targets(record, promotions):
 
     for number, promoted in enumerate(promotions, 1):
         targets[f"at promotion {number}"] = promoted
+        earlier = [at for at in commits if at < promoted]
+        targets[f"10 to 50 commits before promotion {number}"] = between(earlier, len(earlier) - 50, len(earlier) - 10)
         later = [at for at in commits if at > promoted]
         for first, last in ((5, 30), (30, 120), (120, 300)):
             targets[f"{first} to {last} commits after promotion {number}"] = between(later, first, last)
@@ -102,10 +106,11 @@ def options(scene, target):
 
 
 def latest_end(scene, target, output):
-    """MariaDB's binlog has whole seconds. The exact times of a crashed primary's last commits are lost with it."""
+    """MariaDB's binlog has whole seconds. The exact times of a primary's last commits end with its role."""
     if ENGINE != "mariadb":
         return target
-    is_coarse = target < scene.targets["at promotion 1"] and "in whole seconds" in output
+    is_last = any(0 < at - target < UNSAMPLED_SECONDS for name, at in scene.targets.items() if name.startswith("at promotion"))
+    is_coarse = is_last and "in whole seconds" in output
     return math.ceil(target) if is_coarse else min(math.ceil(target), target + SAMPLE_SECONDS)
 
 
