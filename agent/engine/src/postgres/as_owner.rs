@@ -15,16 +15,44 @@ pub(super) use toc::{Id, Ids, PG_CLASS_OID};
 use super::session::SessionGuard;
 use crate::error::EngineError;
 
-/// A query for the relations with an expression that names a function, operator or domain of an ordinary role: in a column, a key,
-/// or an object that belongs to the relation. Such objects are listed too. Only the objects `d` that meet `condition` count.
+/// The objects whose expressions are evaluated when the object `used` is: the object itself, or a relation's query, indexes and
+/// statistics, or a type's constraints and columns.
+const EVALUATED_PARTS: &str = "SELECT catalog, id WHERE catalog <> 'pg_class'::regclass \
+    UNION ALL SELECT w.tableoid, w.oid FROM pg_rewrite w JOIN pg_class v ON v.oid = ev_class \
+        WHERE (v.tableoid, v.oid) = (catalog, id) AND v.relkind = 'v' \
+    UNION ALL SELECT catalog, indexrelid FROM pg_index WHERE catalog = 'pg_class'::regclass AND indrelid = id \
+    UNION ALL SELECT tableoid, oid FROM pg_statistic_ext WHERE catalog = 'pg_class'::regclass AND stxrelid = id \
+    UNION ALL SELECT tableoid, oid FROM pg_constraint WHERE catalog = 'pg_type'::regclass AND contypid = id \
+    UNION ALL SELECT 'pg_class'::regclass::oid, typrelid FROM pg_type WHERE (tableoid, oid) = (catalog, id)";
+
+/// The owner of the object `used`, if that is code. A view is, because its query calls functions as whoever reads it.
+const CODE_OWNER: &str = "SELECT proowner FROM pg_proc WHERE (tableoid, oid) = (catalog, id) \
+    UNION ALL SELECT oprowner FROM pg_operator WHERE (tableoid, oid) = (catalog, id) \
+    UNION ALL SELECT typowner FROM pg_type WHERE (tableoid, oid) = (catalog, id) AND typtype = 'd' \
+    UNION ALL SELECT relowner FROM pg_class WHERE (tableoid, oid) = (catalog, id) AND relkind = 'v'";
+
+/// The condition that using `object`, a catalog and an OID, can run an ordinary role's function, operator, domain or view,
+/// through any depth of other objects.
+pub(super) fn runs_users_code_sql(object: &str) -> String {
+    format!(
+        "EXISTS (WITH RECURSIVE used (catalog, id) AS (SELECT {object} UNION SELECT next.* FROM used, LATERAL ( \
+            SELECT e.refclassid, e.refobjid FROM ({EVALUATED_PARTS}) part (classid, objid) JOIN pg_depend e USING (classid, objid) \
+                WHERE e.refobjid >= 16384 AND (e.deptype = 'n' OR e.deptype = 'i' AND e.refclassid = e.classid) \
+            UNION ALL SELECT catalog, inhrelid FROM pg_inherits WHERE catalog = 'pg_class'::regclass AND inhparent = id) next) \
+        SELECT FROM used, LATERAL ({CODE_OWNER}) code (owner) JOIN pg_roles r ON r.oid = code.owner WHERE NOT r.rolsuper)"
+    )
+}
+
+/// A query for the relations with an expression that can run an ordinary role's code: in a column, a key, or an object that
+/// belongs to the relation. Such objects are listed too. Only the objects `d` that meet `condition` count.
 pub(super) fn with_users_code_sql(condition: &str) -> String {
     format!(
-        "WITH code (classid, objid) AS (SELECT classid, objid FROM pg_depend d \
-            JOIN (SELECT tableoid, oid, proowner FROM pg_proc UNION ALL SELECT tableoid, oid, oprowner FROM pg_operator \
-                UNION ALL SELECT tableoid, oid, typowner FROM pg_type WHERE typtype = 'd' OR typelem IN \
-                (SELECT oid FROM pg_type WHERE typtype = 'd')) used (catalog, id, owner) ON (refclassid, refobjid) = (catalog, id) \
-            JOIN pg_roles r ON r.oid = owner WHERE NOT rolsuper AND {condition}) \
-        TABLE code UNION SELECT refclassid, refobjid FROM pg_depend JOIN code USING (classid, objid) WHERE deptype IN ('a', 'i')"
+        "WITH uses AS (SELECT * FROM pg_depend d WHERE deptype = 'n' AND refobjid >= 16384 AND {condition}), \
+        targets AS MATERIALIZED (SELECT DISTINCT refclassid, refobjid FROM uses), \
+        unsafe AS MATERIALIZED (SELECT * FROM targets t WHERE {}), \
+        code AS (SELECT classid, objid FROM uses JOIN unsafe USING (refclassid, refobjid)) \
+        TABLE code UNION SELECT refclassid, refobjid FROM pg_depend JOIN code USING (classid, objid) WHERE deptype IN ('a', 'i')",
+        runs_users_code_sql("t.refclassid, t.refobjid")
     )
 }
 

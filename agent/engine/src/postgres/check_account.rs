@@ -3,7 +3,7 @@
 //! The planner calls the functions in a table's index and statistics expressions. So a table of an ordinary role is read by a login
 //! that has only that role's privileges. `SET ROLE` would not do, because a function can reset it.
 
-use super::as_owner::create_role_sql;
+use super::as_owner::{create_role_sql, runs_users_code_sql};
 use super::passwords::verifier;
 use super::session::{Call, Row, Target, identifier, literal};
 use super::sync_rule::skip_login_triggers_sql;
@@ -20,14 +20,6 @@ const OWNER: &str = "pg_roles o WHERE o.oid = CASE c.relowner WHEN 'pg_database_
 /// Another role's table whose policies this login would bypass.
 const FOREIGN_POLICIES: &str = "SELECT FROM pg_class c WHERE relrowsecurity AND NOT pg_has_role(relowner, 'USAGE') \
     AND has_any_column_privilege(c.oid, 'SELECT')";
-
-/// An ordinary role's function or operator that the planner would call for the relation `c`.
-const USERS_CODE: &str = "SELECT FROM pg_depend part JOIN pg_depend used USING (classid, objid) \
-    JOIN pg_roles r ON r.oid = CASE used.refclassid WHEN 'pg_proc'::regclass THEN (SELECT proowner FROM pg_proc WHERE oid = used.refobjid) \
-        WHEN 'pg_operator'::regclass THEN (SELECT oprowner FROM pg_operator WHERE oid = used.refobjid) END \
-    WHERE part.refclassid = 'pg_class'::regclass AND part.refobjid = c.oid AND NOT r.rolsuper \
-    AND (part.classid = 'pg_statistic_ext'::regclass OR part.classid = 'pg_class'::regclass \
-        AND part.objid IN (SELECT indexrelid FROM pg_index WHERE indrelid = c.oid))";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Login {
@@ -59,22 +51,17 @@ impl Login {
     /// Fails if reading the table would lend its functions a privilege. Its name may be another table's by now.
     pub(super) fn guard_sql(&self, table: &str) -> String {
         let is_owner = self.owner.as_ref().map_or_else(|| "rolsuper".to_owned(), |(oid, _)| format!("o.oid = '{oid}'"));
-        let (lent, problem) = match self {
-            Self { owner: None, .. } => (USERS_CODE, "a superuser owns it, but an ordinary role owns a function in its indexes"),
-            Self { bypasses_policies: true, .. } => {
-                (FOREIGN_POLICIES, "it forces row security, and its owner is subject to the policies of other tables")
-            }
-            _ => ("SELECT WHERE false", "unused"),
-        };
+        let mut faults = vec![(format!("NOT EXISTS (SELECT FROM {OWNER} AND {is_owner})"), "its owner has changed")];
+        if self.owner.is_none() {
+            let problem = "a superuser owns it, but an ordinary role owns a function in its indexes";
+            faults.push((runs_users_code_sql("c.tableoid, c.oid"), problem));
+        } else if self.bypasses_policies {
+            let problem = "it forces row security, and its owner is subject to the policies of other tables";
+            faults.push((format!("EXISTS ({FOREIGN_POLICIES})"), problem));
+        }
         // A failing cast is the way to raise an error without PL/pgSQL, which a database may have revoked.
-        let require =
-            |condition: &str, problem: &str| format!("(CASE WHEN {condition} THEN '1' ELSE '{problem}' END || '')::int");
-        format!(
-            "SELECT {}, {} FROM pg_class c WHERE c.oid = {}::regclass",
-            require(&format!("EXISTS (SELECT FROM {OWNER} AND {is_owner})"), "its owner has changed"),
-            require(&format!("NOT EXISTS ({lent})"), problem),
-            literal(table)
-        )
+        let cases: String = faults.iter().map(|(condition, problem)| format!("WHEN {condition} THEN '{problem}' ")).collect();
+        format!("SELECT (CASE {cases}ELSE '1' END || '')::int FROM pg_class c WHERE c.oid = {}::regclass", literal(table))
     }
 
     /// After a `refused` login to `database`, creates the role or grants it `CONNECT`. Returns `refused` if the login failed for a
