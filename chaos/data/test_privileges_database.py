@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import releases
 from cluster import PROGRAMS, SECRET, Cluster
-from commands import Failed, error_of, wait_for
+from commands import Failed, error_of, wait_for, wait_for_success
 from machine import ENGINE, PASSWORD, POSTGRES, VERSIONS, Install
 from operating import replicas, wait_in_sync
 from standalone import Standalone
@@ -138,6 +138,45 @@ def test_a_function_from_before_the_ban_is_replayed_and_refused_before_a_partial
         assert "app_restored" not in cluster.db.databases()
 
 
+@pytest.mark.engines("mariadb")
+def test_a_replica_that_lags_behind_the_ban_is_not_recloned():
+    with Cluster(3, backups=False) as cluster:
+        trust = ("config", "set", f"--admin-password-file={SECRET}")
+        wait_in_sync(cluster.start())
+        cluster.ctl(*trust, "parameters.log_bin_trust_function_creators=ON")
+        replica = replicas(cluster)[0]
+        (replica.data / "before-a-reclone").touch()
+        with subprocess.Popen(replica.admin().session(), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as lock:
+            print("FLUSH TABLES WITH READ LOCK; SELECT 'locked';", file=lock.stdin, flush=True)
+            assert lock.stdout.readline() == "locked\n"
+            cluster.db.sql("CREATE TABLE first (n int PRIMARY KEY)")
+            for name in ("triple", "thrice"):
+                cluster.db.sql(f"CREATE FUNCTION {name}(n int) RETURNS int RETURN n * 3")
+            cluster.ctl(*trust, "parameters.log_bin_trust_function_creators=OFF")
+        assert wait_for_success("the function on the replica", lambda: replica.admin().sql("SELECT thrice(2)")) == "6"
+        wait_for("the ban", lambda: replica.admin().sql("SELECT @@log_bin_trust_function_creators") == "0")
+        assert (replica.data / "before-a-reclone").exists()
+
+
+@pytest.mark.engines("mariadb")
+def test_the_functions_of_a_restored_view_cannot_write():
+    with Cluster() as cluster:
+        db = cluster.start().db
+        cluster.wait_for_base()
+        db.sql("CREATE DATABASE other; CREATE TABLE other.written (who varchar(99) PRIMARY KEY)")
+        body = "DECLARE EXIT HANDLER FOR SQLEXCEPTION RETURN 1; INSERT other.written VALUES (CURRENT_USER()); RETURN 1;"
+        with db.creating_functions():
+            as_app(db).sql(
+                f"DELIMITER ;;\nCREATE FUNCTION sly() RETURNS int DETERMINISTIC SQL SECURITY INVOKER BEGIN {body} END;;\n"
+                "CREATE VIEW seen AS SELECT ROUND(1.5, sly()) AS n;; CREATE SEQUENCE ids;; CREATE VIEW id AS SELECT NEXTVAL(ids)"
+            )
+        at = f"--at={cluster.archived()}"
+        db.sql("DROP DATABASE app")
+        cluster.restore(at, "--only=app", "--as=app")
+        assert db.sql("SELECT * FROM other.written") == ""
+        assert as_app(db).sql("SELECT * FROM seen, id").split() == ["1.5", "1"]
+
+
 def doctor(cluster):
     return error_of(lambda: cluster.ctl("doctor")) or cluster.ctl("doctor")
 
@@ -163,7 +202,7 @@ def test_backup_and_restore_drill(shop):
     impose_settings(shop.db)
     assert_verified(shop)
     shop.back_up()
-    assert "tables were read" in shop.restore("--drill")
+    assert "The drill passed" in shop.restore("--drill")
 
 
 def test_partial_restores(shop):
@@ -214,7 +253,33 @@ def test_a_superusers_table_does_not_run_an_applications_function(shop):
     assert "a superuser" in error_of(lambda: shop.restore(at, "--only=lending.indexed"))
     error_of(lambda: shop.ctl("verify", "--wait", "3m"))
     assert "an ordinary role owns a function" in error_of(lambda: shop.ctl("verify")) + shop.ctl("verify")
+    assert "The drill passed" in shop.restore("--drill")
     shop.db.sql("DROP TABLE indexed", "lending")
+
+
+INDIRECT_USES = {
+    "view": "CREATE MATERIALIZED VIEW m AS TABLE seen",
+    "own_view": "CREATE VIEW own AS SELECT key(1); CREATE MATERIALIZED VIEW m AS TABLE own",
+    "index": "CREATE MATERIALIZED VIEW m AS TABLE whole",
+    "function": "CREATE FUNCTION own(n int) RETURNS int RETURN key(n); CREATE TABLE t (n int CHECK (own(n) > 0))",
+    "row_type": "CREATE TYPE pair AS (a code[]); CREATE TABLE t (p pair)",
+}
+
+
+@pytest.mark.engines("postgres")
+@pytest.mark.parametrize("through", INDIRECT_USES)
+def test_a_superusers_object_does_not_reach_an_applications_code_indirectly(shop, through):
+    database = f"through_{through}"
+    shop.db.sql(f"SET ROLE NONE; CREATE DATABASE {database} OWNER app")
+    as_app(shop.db).sql(
+        "CREATE FUNCTION key(n int) RETURNS int IMMUTABLE RETURN n; CREATE VIEW seen AS SELECT pg_read_file('PG_VERSION'); "
+        "CREATE DOMAIN code AS int CHECK (VALUE > 0); CREATE TABLE whole (n int) PARTITION BY LIST (n); "
+        "CREATE TABLE part PARTITION OF whole DEFAULT; CREATE INDEX ON part ((n + key(1)))",
+        database,
+    )
+    shop.db.sql(INDIRECT_USES[through], database)
+    assert "a superuser" in error_of(lambda: shop.restore(f"--at={shop.archived()}", f"--only={database}"))
+    shop.db.sql(f"SET ROLE NONE; DROP DATABASE {database} WITH (FORCE)")
 
 
 @pytest.mark.engines("postgres")

@@ -24,7 +24,7 @@ use crate::mysql_family::copy::{Sink, Source, query_first_column, statement_call
 use crate::mysql_family::dump::{ACTION, QUERY_TIMEOUT, login_file};
 use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, Target, literal};
-use crate::mysql_family::task_account::{READ_GRANTS, TaskAccount, VIEW_GRANTS};
+use crate::mysql_family::task_account::{READ_GRANTS, TaskAccount, VIEW_CREATOR, VIEW_GRANTS};
 use crate::mysql_family::{dump, external_files};
 
 const KIND: EngineKind = EngineKind::Mariadb;
@@ -86,8 +86,7 @@ pub(super) async fn copy_source(
                 sink.run(&placeholder.create_sql.join("; ")).await?;
             }
         }
-        let creator =
-            TaskAccount("regent_views", "127.0.0.1").create(regent_core::EngineKind::Mariadb, &local, &[VIEW_GRANTS]).await?;
+        let creator = VIEW_CREATOR.create(KIND, &local, &[VIEW_GRANTS]).await?;
         let views = dump::copy_server(&mut source, &mut sink, excluded).await?;
         dump::create_programs(views, &mut Sink::connect(&creator, None).await?).await?;
         sink.run(&format!("SET GLOBAL gtid_slave_pos = {}; {}", literal(&position), finish_sql(&loader, members))).await

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use regent_core::message::Ineligible;
+use regent_core::server_settings::TRUST_FUNCTION_CREATORS;
 use regent_core::{EngineKind, MemberId, Position};
 use tokio::time::Instant;
 
@@ -84,6 +85,21 @@ async fn resume_applier(sql: &mut Session, call: &Call) -> Result<ServerState, E
             Ok(state)
         }
     }
+}
+
+/// Starts the stopped applier of `channel`, which has the transactions up to `target`. The ban on functions is meant for clients,
+/// and a replica's clients cannot create any. So it is lifted for a moment if it has stopped the applier.
+pub(super) async fn start_applier(sql: &mut Session, call: &Call, channel: &Channel, target: &str) -> Result<(), EngineError> {
+    if !channel.stopped_at_function() {
+        return Ok(sql.run(call, "START SLAVE SQL_THREAD").await?);
+    }
+    let (trust, target) = (format!("SET GLOBAL {TRUST_FUNCTION_CREATORS}"), literal(target));
+    // One statement, so that the server restores the ban even if the agent is gone by then.
+    let block = format!(
+        "BEGIN NOT ATOMIC DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN {trust} = OFF; RESIGNAL; END; \
+         {trust} = ON; START SLAVE SQL_THREAD; DO MASTER_GTID_WAIT({target}, 0.2); {trust} = OFF; END"
+    );
+    Ok(sql.run(call, &block).await?)
 }
 
 /// Ends client sessions if their locks block the applier.
@@ -191,7 +207,7 @@ pub(super) async fn follow(sql: &mut Session, call: &Call, config: &Config, upst
         }
         if is_receiving && !channel.diverged() {
             // Safe only while the receiver runs: with both replication threads stopped, START SLAVE discards the relay logs.
-            return Ok(sql.run(call, "START SLAVE SQL_THREAD").await?);
+            return start_applier(sql, call, channel, &channel.received_gtids).await;
         }
         if channel.applying && channel.user == receiver_account(config.member, upstream.acknowledges) {
             tracing::debug!(upstream = %upstream.member, "keeping the channel and restarting only its receiver");

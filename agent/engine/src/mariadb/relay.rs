@@ -75,9 +75,9 @@ pub(super) async fn replay(sql: &mut Session, call: &Call) -> Result<(), EngineE
     // that name, and crashes the server with signal 11 if it is empty (seen on MariaDB 11.8.6).
     let from =
         format!("MASTER_LOG_FILE='binlog.000001', MASTER_LOG_POS=4, RELAY_LOG_FILE={}, RELAY_LOG_POS={offset}", literal(file));
-    let batch =
-        format!("SET GLOBAL slave_parallel_threads=0; CHANGE MASTER TO MASTER_USE_GTID=no, {from}; START SLAVE SQL_THREAD");
+    let batch = format!("SET GLOBAL slave_parallel_threads=0; CHANGE MASTER TO MASTER_USE_GTID=no, {from}");
     sql.run(&call.within(SQL_TIMEOUT), &batch).await?;
+    super::receive::start_applier(sql, &call.within(SQL_TIMEOUT), channel, &target).await?;
     wait_until_applied(sql, call, &target).await?;
     // Stopping the applier rolls back an incomplete last transaction, which was never acknowledged.
     Ok(sql.run(&call.within(SQL_TIMEOUT), &format!("STOP SLAVE SQL_THREAD; {PARALLEL_APPLY}")).await?)

@@ -21,6 +21,7 @@ const STATE_SQL: &str = "SELECT @@GLOBAL.read_only AS read_only, @@GLOBAL.gtid_b
 
 /// The applier's error when the replica has used one of the primary's sequence numbers for a local transaction.
 const GTID_ORDER_ERROR: u64 = 1950;
+const UNSAFE_ROUTINE_ERROR: u64 = 1418;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ServerState {
@@ -266,7 +267,12 @@ impl Channel {
 
     /// Whether only a reclone helps: the source lacks the requested transactions, or the applier cannot apply one.
     pub(super) fn diverged(&self) -> bool {
-        self.is_refused() || is_permanent(self.applier_errno)
+        self.is_refused() || is_permanent(self.applier_errno) && !self.stopped_at_function()
+    }
+
+    /// Whether `log_bin_trust_function_creators` is off here, but was on when the primary created a function.
+    pub(super) fn stopped_at_function(&self) -> bool {
+        self.applier_errno == UNSAFE_ROUTINE_ERROR
     }
 }
 

@@ -19,7 +19,7 @@ use regent_core::EngineKind;
 
 use super::copy::{Program, ProgramKind, Sink, Source, Storage, qualified_name, query_first_column, statement_call};
 use super::session::{Target, identifier, literal};
-use super::task_account::{READ_GRANTS, TaskAccount};
+use super::task_account::{READ_GRANTS, TaskAccount, VIEW_CREATOR};
 use super::{copy, events};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
@@ -127,8 +127,9 @@ impl PartialRestore for Restorer {
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
         let created = self.created.take().await;
         let admin = admin_target(self.kind, primary);
-        Primary::connect(self.kind, &admin).await?.clean_up(&created).await?;
-        if self.kind == EngineKind::Mysql { MYSQL_LOADER.remove(&admin).await } else { Ok(()) }
+        let cleaned = Primary::connect(self.kind, &admin).await?.clean_up(&created).await;
+        // These accounts are not replicated, so they are also removed from a primary that was demoted meanwhile.
+        cleaned.and(if self.kind == EngineKind::Mysql { MYSQL_LOADER } else { VIEW_CREATOR }.remove(&admin).await)
     }
 }
 
@@ -220,9 +221,9 @@ impl Restorer {
 
     /// Creates what a restore that was killed after its rename has not.
     async fn resume(&self, mut plan: Plan, mut primary: Primary, config: &Config) -> Result<Plan, EngineError> {
-        let mut sink = Sink::connect(&primary.prepare_loader(config, &plan.target_database).await?, None).await?;
+        let sink = Sink::connect(&primary.prepare_loader(config, &plan.target_database).await?, None).await?;
         plan.bind_to_target();
-        let existing = Program::read_all(&mut sink.session, &plan.target_database).await?;
+        let existing = Program::read_all(&mut primary.connect_for_views(&plan).await?.session, &plan.target_database).await?;
         plan.programs.retain(|program| !existing.iter().any(|other| other.is_same_object(program)));
         plan.report.notes.push("an interrupted restore has loaded the tables, so they were kept and completed".to_owned());
         let is_new_database = plan.part.table.is_none();
@@ -264,7 +265,10 @@ async fn finish_restore(
         }
     }
     plan.programs = views;
-    others.and(create_programs(plan, sink, primary).await)
+    if plan.programs.is_empty() {
+        return others;
+    }
+    others.and(create_programs(plan, &mut primary.connect_for_views(plan).await?, primary).await)
 }
 
 async fn create_programs(plan: &mut Plan, sink: &mut Sink<'_>, primary: &mut Primary) -> Result<(), EngineError> {

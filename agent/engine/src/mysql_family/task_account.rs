@@ -19,6 +19,7 @@ pub(crate) const READ_GRANTS: &str = "SELECT, SHOW VIEW, TRIGGER, EVENT, CREATE 
 
 /// Privileges to create views on MariaDB.
 pub(crate) const VIEW_GRANTS: &str = "SELECT, EXECUTE, CREATE VIEW, SHOW VIEW, SET USER ON *.*";
+pub(crate) const VIEW_CREATOR: TaskAccount<'static> = TaskAccount("regent_views", "127.0.0.1");
 
 /// A user name and a host.
 #[derive(Clone, Copy)]

@@ -8,8 +8,9 @@ use super::unfinished::Unfinished;
 use super::{ACTION, admin_target};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::copy::{Program, ProgramKind, Sink, Table, query_first_column, statement_call};
+use crate::mysql_family::copy::{Program, ProgramKind, Sink, Storage, Table, qualified_name, query_first_column, statement_call};
 use crate::mysql_family::session::{Session, Target, escape_wildcards, identifier, literal};
+use crate::mysql_family::task_account::{READ_GRANTS, VIEW_CREATOR, VIEW_GRANTS};
 use crate::partial_restore::{Part, STAGING, already_exists};
 
 /// The account that loads a copy into MariaDB. The agent's account is unsafe for this: it bypasses `read_only`, and its sessions
@@ -125,12 +126,24 @@ impl Primary {
         let create = crate::mariadb::accounts::replace_account_sql(LOADER, "localhost", &config.admin_password);
         let grants =
             [STAGING, into].map(|database| format!("GRANT ALL ON {}.* TO {account}", identifier(&escape_wildcards(database))));
-        // Also grant global privileges, because definitions may use tables, sequences and functions of other databases.
-        let others = format!("GRANT SET USER, SELECT, INSERT, EXECUTE ON *.* TO {account}");
+        // Also grant global privileges, because definitions may use tables and sequences of other databases.
+        let others = format!("GRANT SET USER, SELECT, INSERT ON *.* TO {account}");
         self.run_if_primary(&format!("{create}; {}; {others}", grants.join("; "))).await?;
         Ok(Target::new("localhost", config.port, LOADER, &config.admin_password)
             .without_tls()
             .with_socket(&config.run_dir.join("mariadb.sock")))
+    }
+
+    /// A session that reads programs and creates views. MariaDB may call a view's functions then, so it can change no rows.
+    pub(super) async fn connect_for_views(&self, plan: &Plan) -> Result<Sink<'static>, EngineError> {
+        if self.kind != EngineKind::Mariadb {
+            return Sink::connect(&self.target, None).await;
+        }
+        let sequences = plan.tables.iter().filter(|table| table.storage == Storage::Sequence);
+        let next_values: Vec<String> =
+            sequences.map(|sequence| format!("INSERT ON {}", qualified_name(&plan.target_database, &sequence.name))).collect();
+        let grants: Vec<&str> = [READ_GRANTS, VIEW_GRANTS].into_iter().chain(next_values.iter().map(String::as_str)).collect();
+        Sink::connect(&VIEW_CREATOR.create(self.kind, &self.target, &grants).await?, None).await
     }
 
     pub(super) async fn clean_up(&mut self, created: &CreatedObjects) -> Result<(), EngineError> {
