@@ -278,7 +278,8 @@ def test_a_superusers_object_does_not_reach_an_applications_code_indirectly(shop
         database,
     )
     shop.db.sql(INDIRECT_USES[through], database)
-    assert "a superuser" in error_of(lambda: shop.restore(f"--at={shop.archived()}", f"--only={database}"))
+    options = f"--at={shop.archived()}", f"--only={database}", *["--dry-run"] * (through == "view")
+    assert re.search(r"loading (materialized view|table) public\.[mt] .* a superuser", error_of(lambda: shop.restore(*options)))
     shop.db.sql(f"SET ROLE NONE; DROP DATABASE {database} WITH (FORCE)")
 
 

@@ -115,7 +115,7 @@ impl PartialRestore for Postgres {
                     Load::Database { rename_sql } => Box::pin(load::database(&plan, &mut source, live, rename_sql)).await?,
                 }
             }
-            (Destination::Primary(_), _) => {}
+            (Destination::Primary(_), _) => Box::pin(load::dry_run(&plan, &mut source)).await?,
         }
         Ok(plan.report)
     }

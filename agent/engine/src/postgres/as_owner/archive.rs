@@ -15,6 +15,7 @@ use crate::postgres::session::{Call, SessionGuard, Target, literal};
 const ACTION: &str = "load the dump";
 /// Limits the entries per `pg_restore` run, because their list must fit one request to the supervisor.
 const ENTRIES_PER_JOB: usize = 50_000;
+const MAX_NAMED_OBJECTS: usize = 10;
 
 /// Finds the role that restores each object: see [`Owners`]. Types and functions without expressions go to the bootstrap
 /// superuser (OID 10), because creating them may need its privileges.
@@ -105,15 +106,7 @@ impl<'a> Archive<'a> {
         if entries.is_empty() {
             return Ok(());
         }
-        let mut owners = Owners::new();
-        for row in source.rows(OWNERS_SQL).await? {
-            let id = ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into();
-            owners.entry(id).or_default().push(row.optional("owner").map(str::to_owned));
-        }
-        let with_code = Self::objects_with_users_code(source).await?;
-        if let Some(entry) = self.toc.shared_code(entries, &owners, &with_code) {
-            return Err(Self::lending_error(entry));
-        }
+        let (owners, with_code) = self.check_code(source, entries).await?;
         let unknown = |entry| EngineError::new(ACTION, Fault::Refused, format!("{entry} was dropped during the dump"));
         let mut admin = to.admin.connect(source.call()).await?;
         for batch in self.toc.batches(entries, &owners).map_err(unknown)? {
@@ -132,13 +125,36 @@ impl<'a> Archive<'a> {
         Ok(rows.iter().map(|row| ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into()).collect())
     }
 
-    /// An ordinary role's functions must get neither a superuser's privileges, nor those of two owners whose tables are linked.
-    pub(crate) fn lending_error(object: &str) -> EngineError {
+    /// Fails if loading `entries` would lend a privilege. Returns all objects' owners, and [`Self::objects_with_users_code`].
+    pub(crate) async fn check_code(
+        &self,
+        source: &mut SessionGuard<'_>,
+        entries: &[&Entry],
+    ) -> Result<(Owners, Ids), EngineError> {
+        let mut owners = Owners::new();
+        for row in source.rows(OWNERS_SQL).await? {
+            let id = ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into();
+            owners.entry(id).or_default().push(row.optional("owner").map(str::to_owned));
+        }
+        let with_code = Self::objects_with_users_code(source).await?;
+        Self::refuse_lending(source, &self.toc.shared_code(entries, &owners, &with_code)).await?;
+        Ok((owners, with_code))
+    }
+
+    /// An ordinary role's code must get neither a superuser's privileges, nor those of two owners whose tables are linked.
+    pub(crate) async fn refuse_lending(source: &mut SessionGuard<'_>, objects: &Ids) -> Result<(), EngineError> {
+        let mut names = Vec::new();
+        for (catalog, oid) in objects.iter().take(MAX_NAMED_OBJECTS) {
+            names.push(
+                source.row(&format!("SELECT pg_describe_object({catalog}, {oid}, 0) AS name")).await?.text("name").to_owned(),
+            );
+        }
         let reason = format!(
-            "{object} would call an ordinary role's function with the privileges of a superuser or of several owners: \
-             see docs/security/accounts.md#limits"
+            "loading {} would run an ordinary role's function, operator, domain or view with the privileges of a superuser or of \
+             several owners: review the output of --into-file and load it yourself, or see docs/security/accounts.md#limits",
+            names.join(", ")
         );
-        EngineError::new(ACTION, Fault::Refused, reason)
+        if names.is_empty() { Ok(()) } else { Err(EngineError::new(ACTION, Fault::Refused, reason)) }
     }
 
     async fn restore_as_owner(

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) type Id = (u32, u32);
 pub(crate) type Ids = BTreeSet<Id>;
 /// For each object that can hold an expression, the roles that restore it. `None` is a superuser.
-pub(super) type Owners = BTreeMap<Id, Vec<Option<String>>>;
+pub(crate) type Owners = BTreeMap<Id, Vec<Option<String>>>;
 
 pub(crate) const PG_CLASS_OID: u32 = 1259;
 const PG_DATABASE_OID: u32 = 1262;
@@ -120,15 +120,20 @@ impl Toc {
         Ok(batches)
     }
 
-    /// The text of an entry that evaluates one of the objects `with_code`, and needs a superuser or more than one owner.
-    pub(super) fn shared_code<'a>(&self, entries: &[&'a Entry], owners: &Owners, with_code: &Ids) -> Option<&'a str> {
+    /// The objects `with_code` that an entry evaluates which needs a superuser or more than one owner.
+    pub(super) fn shared_code(&self, entries: &[&Entry], owners: &Owners, with_code: &Ids) -> Ids {
         let is_shared = |entry: &&&Entry| {
             let objects = self.objects_evaluated_by(entry);
             let roles: BTreeSet<_> = objects.iter().filter_map(|id| owners.get(id)).flatten().collect();
             let links = !entry.is_acl() && !DEFERRED_KINDS.iter().any(|kind| entry.id.0 == 0 && entry.text.starts_with(kind));
-            links && (roles.len() > 1 || roles.contains(&None)) && objects.iter().any(|id| with_code.contains(id))
+            links && (roles.len() > 1 || roles.contains(&None))
         };
-        entries.iter().find(is_shared).map(|entry| entry.text.as_str())
+        entries
+            .iter()
+            .filter(is_shared)
+            .flat_map(|entry| self.objects_evaluated_by(entry))
+            .filter(|id| with_code.contains(id))
+            .collect()
     }
 
     /// The objects whose expressions the entry may evaluate.

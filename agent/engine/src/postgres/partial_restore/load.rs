@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::script::{Contents, Plan, Source};
+use super::script::{Contents, Load, Plan, Source};
 use super::{ACTION, LONG_TIMEOUT};
 use crate::error::{EngineError, Fault};
 use crate::partial_restore::{Primary, STAGING};
@@ -37,10 +37,7 @@ impl TableLoad {
         primary: &Primary<'_>,
     ) -> Result<(), EngineError> {
         let to = RestoreTarget { admin: live.admin_target(&plan.database), is_live: true };
-        let with_code = Archive::objects_with_users_code(&mut source.session).await?;
-        if self.owner.is_empty() && !self.table_objects.is_disjoint(&with_code) {
-            return Err(Archive::lending_error("the table"));
-        }
+        let with_code = self.check_code(&mut source.session).await?;
         let archive = source.dump_to_archive(&plan.dump_options, Contents::Schema).await?;
         let mut admin = to.admin.connect(Call::new(ACTION, LONG_TIMEOUT)).await?;
         let loaded = async {
@@ -65,6 +62,13 @@ impl TableLoad {
             .map_err(|error| error.with_object("the table is restored and verified, but its privileges or statistics are not"))
     }
 
+    /// Returns [`Archive::objects_with_users_code`], unless a superuser's table is among them.
+    async fn check_code(&self, source: &mut SessionGuard<'_>) -> Result<Ids, EngineError> {
+        let with_code = Archive::objects_with_users_code(source).await?;
+        let lent = self.table_objects.intersection(&with_code).copied().filter(|_| self.owner.is_empty()).collect();
+        Archive::refuse_lending(source, &lent).await.map(|()| with_code)
+    }
+
     /// Restores what the tables' owner may be unable to: deferred grants and extended statistics.
     async fn finish(&self, archive: &Archive<'_>, source: &mut SessionGuard<'_>, to: &RestoreTarget) -> Result<(), EngineError> {
         let mut entries = archive.toc.select(&self.table_objects);
@@ -87,6 +91,19 @@ impl TableLoad {
             }
         }
     }
+}
+
+/// Fails where the load would refuse to run an ordinary role's code.
+pub(super) async fn dry_run(plan: &Plan, source: &mut Source<'_>) -> Result<(), EngineError> {
+    let archive = source.dump_to_archive(&plan.dump_options, Contents::Schema).await?;
+    let entries = match &plan.load {
+        Load::Table(table) => {
+            table.check_code(&mut source.session).await?;
+            archive.toc.select(&(&table.missing_dependencies | &table.statistics))
+        }
+        Load::Database { .. } => archive.toc.all(),
+    };
+    archive.check_code(&mut source.session, &entries).await.map(drop)
 }
 
 /// Loads the staging database, checks it against the backup, and runs `rename_sql` to give it its final name.
