@@ -76,6 +76,7 @@ pub(super) async fn record(
 ) -> anyhow::Result<Expected> {
     let primary = Primary::new(config)?;
     let (listed, mut attempts) = (primary.tables().await?, 1..SAMPLE_ATTEMPTS);
+    println!("Reading a sample of the primary's rows, which can take a few minutes.");
     loop {
         match sample(config, (&primary, listed.clone()), plan, &replan, suspects).await {
             Err(error) if attempts.next().is_some() => println!("Reading the primary again: {error:#}."),

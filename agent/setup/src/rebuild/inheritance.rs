@@ -144,7 +144,11 @@ impl Inheritance {
             self.cluster.insert(format!("parameters.{TRUST_FUNCTION_CREATORS}"), "OFF".to_owned());
         }
         let describe = |(key, value): (String, String)| {
-            format!("{} {:?}", key.escape_debug(), if is_secret(&key, &value) { MASK } else { &value })
+            // The secret of a URL is in its path or its login. Its host is what the operator must check.
+            let authority = value.split_once("://").and_then(|(_, rest)| rest.split(['/', '?', '#', '\\']).next());
+            let host = authority.and_then(|authority| authority.rsplit('@').next()).filter(|_| key.ends_with(".url"));
+            let shown = if is_secret(&key, &value) { host.unwrap_or(MASK) } else { &value };
+            format!("{} {shown:?}", key.escape_debug())
         };
         removed.into_iter().map(describe).collect()
     }
@@ -254,6 +258,13 @@ mod tests {
         assert_eq!((json!(skipped.cluster), json!(skipped.host)), (rest, json!({})));
         let kept = Inheritance::of(&source, replace_with_key(), Some(Unsigned::Keep)).unwrap();
         assert_eq!((&*kept.host["parameters.mandatory_roles"], &*kept.cluster["backup.key"]), ("root", "age1mine\nage1yours"));
+    }
+
+    #[test]
+    fn unsigned_notification_target_is_shown_by_its_host() {
+        let source = source(json!({ "values": { "notifications.chat.url": "https://user:hunter2@chat.example.org/hunter2" } }));
+        let refusal = Inheritance::of(&source, replace(), None).err().unwrap();
+        assert!(refusal.ends_with("notifications.chat.url \"chat.example.org\""), "{refusal}");
     }
 
     fn replace() -> Purpose {
