@@ -1,9 +1,10 @@
 """Object stores that differ from S3 can be configured, and their backups restore."""
 
 import pytest
-from backups import wait_for_status
+from backups import back_up, wait_for_status, wait_green
 from bucket import Bucket
 from cluster import SECRET, Cluster
+from commands import wait_for
 
 
 @pytest.mark.parametrize("mode", ["NoBulkDelete", "NoDelete", "Retryable"])
@@ -19,3 +20,13 @@ def test_store(mode):
         cluster.db.sql("INSERT INTO orders VALUES (8)")
         wait_for_status(cluster, "a backup in the bucket", lambda seen: seen["green"] and seen["store"] == "s3://bucket")
         assert "Equal to the primary's: at least 2 rows" in cluster.first.regent("restore", "--drill")
+        if mode == "NoDelete":
+            # It is stored anew for each change, and the previous one stays.
+            for seconds in (2, 3):
+                before = {name for name in bucket.names if "/configuration/" in name}
+                cluster.ctl("config", "set", f"backup.interval_s={seconds}")
+                wait_for(
+                    "the configuration", lambda old=before: {name for name in bucket.names if "/configuration/" in name} > old
+                )
+            back_up(cluster.first)
+            wait_green(cluster)

@@ -116,7 +116,7 @@ reasons! {
         "Run `REINDEX DATABASE`, and refresh the collation version.";
     ServerConfigInvalid: "PostgreSQL could not read `postgresql.conf`.",
         "Correct the line that the server log names, and restart the member.";
-    TablesNotCrashSafe: "Some MariaDB tables can diverge from the replicas after a crash.",
+    TablesNotCrashSafe: "Tables that are not InnoDB can lose rows in a crash, a clone or a failover.",
         "Convert them to InnoDB.";
     SystemTablesOutdated: "MariaDB's system tables are older than the server.",
         "Run `mariadb-upgrade` on the member.";

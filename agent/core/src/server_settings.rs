@@ -33,8 +33,8 @@ const MYSQL_FAMILY_MANAGED: &str = "bind_address binlog_format chroot datadir de
     sync_binlog sync_relay_log tc_heuristic_recover transaction_read_only tx_read_only user";
 
 const MYSQL_MANAGED: &str = "admin_address admin_port basedir binlog_error_action binlog_order_commits binlog_row_image \
-    daemonize disabled_storage_engines enforce_gtid_consistency gtid_mode initialize initialize_insecure innodb_doublewrite \
-    innodb_read_only mysqlx offline_mode performance_schema persisted_globals_load plugin_load plugin_load_add \
+    daemonize enforce_gtid_consistency gtid_mode initialize initialize_insecure innodb_doublewrite \
+    innodb_read_only mysqlx offline_mode performance_schema persisted_globals_load plugin_load \
     protocol_compression_algorithms replica_net_timeout replica_preserve_commit_order replica_start rpl_stop_replica_timeout ssl \
     super_read_only validate_config";
 
@@ -81,6 +81,16 @@ const OPTION_PREFIXES: [&str; 5] = ["loose_", "skip_", "disable_", "enable_", "m
 
 /// On MariaDB, this parameter lets ordinary accounts create functions, which a replica's applier runs with all privileges.
 pub const TRUST_FUNCTION_CREATORS: &str = "log_bin_trust_function_creators";
+
+/// The options of `initdb` for a locale of the C library, such as `de_DE.UTF-8`, or of ICU, such as `de-DE`.
+pub fn initdb_locale_args(locale: &str) -> Result<String, &'static str> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_.@-".contains(c);
+    if !locale.starts_with(|c: char| c.is_ascii_alphabetic()) || !locale.chars().all(is_plain) {
+        return Err("write a locale such as en_US.UTF-8, or an ICU language tag such as de-DE");
+    }
+    let is_icu = !locale.contains(['_', '.', '@']) && !matches!(locale, "C" | "POSIX");
+    Ok(if is_icu { format!("--locale-provider=icu --icu-locale={locale}") } else { format!("--locale={locale}") })
+}
 
 /// The canonical spelling of a name. All servers treat a hyphen as an underscore.
 #[must_use]

@@ -7,6 +7,7 @@
 
 pub(crate) mod family;
 mod family_facts;
+mod family_options;
 mod family_settings;
 pub(crate) mod family_source;
 mod runtime_changes;
@@ -110,9 +111,18 @@ pub struct PreflightReport {
 
 /// Runs the preflight checks on the old server. Changes nothing.
 pub async fn examine(kind: EngineKind, login: &SocketLogin) -> Result<PreflightReport, EngineError> {
+    examine_with_options(kind, login, &[]).await
+}
+
+/// Like [`examine`]. `options` are those in a MySQL or MariaDB server's files and command line, without their dashes.
+pub async fn examine_with_options(
+    kind: EngineKind,
+    login: &SocketLogin,
+    options: &[String],
+) -> Result<PreflightReport, EngineError> {
     let mut report = match kind {
         EngineKind::Postgres => postgres::run_preflight(login).await?,
-        EngineKind::Mysql | EngineKind::Mariadb => family::examine(kind, login).await?,
+        EngineKind::Mysql | EngineKind::Mariadb => family::examine(kind, login, options).await?,
     };
     report.findings.sort_by_key(|finding| !finding.refuses);
     Ok(report)

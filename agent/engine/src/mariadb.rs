@@ -15,7 +15,7 @@ mod engine;
 mod errant;
 mod external;
 mod former_primary;
-mod launch;
+pub(crate) mod launch;
 mod marker;
 mod memory_tables;
 mod online_backup;
@@ -53,6 +53,7 @@ use tokio::task::JoinHandle;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::live_config::LiveConfig;
+use crate::mysql_family::other_engines::OtherEngines;
 use crate::mysql_family::parameters::Administrator;
 use crate::mysql_family::session::{Call, PersistentConnection, Session, SessionGuard, SqlError, Target};
 use crate::mysql_family::{commit_throttle, connection_reserve, events, external_files, log_retention};
@@ -95,6 +96,7 @@ pub struct Mariadb {
     events: events::Events,
     restorer: crate::mysql_family::partial_restore::Restorer,
     table_check_state: StdMutex<table_checks::TableCheckState>,
+    other_engines: OtherEngines,
 }
 
 impl Mariadb {
@@ -139,6 +141,7 @@ impl Mariadb {
             throttle: commit_throttle::CommitThrottle::new(EngineKind::Mariadb, &config),
             restorer: crate::mysql_family::partial_restore::Restorer::new(EngineKind::Mariadb, &config),
             table_check_state: StdMutex::default(),
+            other_engines: OtherEngines::default(),
             config,
         })
     }

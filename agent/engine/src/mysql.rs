@@ -36,7 +36,7 @@ mod proxy_lookups;
 mod read_only_bypass;
 mod reclone;
 mod replica;
-mod settings;
+pub(crate) mod settings;
 mod snapshot_barrier;
 mod state;
 mod stuck_commits;
@@ -63,7 +63,9 @@ use crate::examine::SourceProfile;
 use crate::failed_transaction::FailedTransaction;
 use crate::host::Host;
 use crate::live_config::LiveConfig;
+use crate::mysql_family::other_engines::OtherEngines;
 use crate::mysql_family::parameters::Administrator;
+use crate::mysql_family::plugins;
 use crate::mysql_family::profiler::MysqlProfiler;
 use crate::mysql_family::session::{Call, PersistentConnection, SessionGuard, Target};
 use crate::mysql_family::{
@@ -78,6 +80,7 @@ use crate::{LOG_SCAN_TIMEOUT, password_recovery, types};
 
 /// For starting the applier after a restart.
 const RECOVER_TIMEOUT: Duration = Duration::from_secs(10);
+const COMPONENTS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The agent's account.
 const AGENT: &str = "regent";
@@ -100,6 +103,7 @@ pub struct Mysql {
     needs_tls: AtomicBool,
     admin_port: Target,
     auth_cache: auth_cache::AuthCache,
+    other_engines: OtherEngines,
     /// When to remove the replication channel that a promotion has left. It takes nine flushes, which must not delay the first
     /// commits.
     stale_channel: Mutex<Option<tokio::time::Instant>>,
@@ -146,6 +150,7 @@ impl Mysql {
             events: events::Events::new(admin_port.clone(), Arc::default()),
             admin_port,
             auth_cache: auth_cache::AuthCache::new(&config),
+            other_engines: OtherEngines::default(),
             stale_channel: Mutex::default(),
             may_reject_clients: AtomicBool::new(true),
             members: Mutex::default(),
@@ -156,6 +161,13 @@ impl Mysql {
             restorer: crate::mysql_family::partial_restore::Restorer::new(EngineKind::Mysql, &config),
             config,
         })
+    }
+
+    async fn install_components(&self) -> Result<(), EngineError> {
+        let (config, call) = (self.admin.live.started(), Call::new("install the components", COMPONENTS_TIMEOUT));
+        let Some(list) = settings::user_value(&config, plugins::COMPONENTS) else { return Ok(()) };
+        // A promotion needs this connection too, so the server cannot become writable meanwhile.
+        Ok(plugins::install_components(&mut *self.control(&call).await?, &call, list).await?)
     }
 
     async fn control(&self, call: &Call) -> Result<SessionGuard<'_>, EngineError> {
@@ -251,6 +263,10 @@ impl Lifecycle for Mysql {
     }
 
     async fn recover(&self, _host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
+        // A missing component must not keep the server down. It shows as drift.
+        if let Err(error) = self.install_components().await {
+            tracing::warn!(%error, "The server lacks a component");
+        }
         self.apply_received(&Call::new("apply the relay log", deadline.min(RECOVER_TIMEOUT))).await
     }
 
@@ -282,9 +298,9 @@ impl Health for Mysql {
         Ok(status)
     }
 
-    /// MySQL needs no periodic table checks.
-    async fn check_latent_faults(&self, _deadline: Duration) -> Result<(), EngineError> {
-        Ok(())
+    async fn check_latent_faults(&self, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("check the tables", deadline);
+        self.other_engines.check(EngineKind::Mysql, &mut self.admin_port.connect(&call).await?, &call).await
     }
 
     async fn schema_hazards(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {

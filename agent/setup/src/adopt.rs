@@ -2,14 +2,16 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
+use regent_node::config::Config;
 use regent_sys::fs::File;
 
 use crate::instance::Instance;
 use crate::plan::Plan;
 use crate::staging::Staging;
-use crate::{CONFIG, apply};
+use crate::{CONFIG, apply, cluster, host};
 
 #[derive(clap::Args)]
 pub(crate) struct AdoptOptions {
@@ -36,6 +38,24 @@ pub(crate) fn run(plan: &Plan, old: &Instance, options: &AdoptOptions, lock: &Fi
     apply::disable(old)?;
     // Rewrite the files with the right group, because the agent cannot yet read those that the adoption added.
     apply::shared_files(&plan.config, false)?.iter().try_for_each(apply::write)
+}
+
+/// Waits until the adopted server is the primary. If it is not in time, the old server ends the outage.
+pub(crate) async fn await_server(plan: &Plan, config: &Config, timeout: Duration) -> anyhow::Result<()> {
+    let Some(unit) = plan.adopt.as_ref().and_then(|old| old.unit.as_ref()) else { return Ok(()) };
+    let Err(error) = cluster::wait_until_ready(config, timeout).await else { return Ok(()) };
+    let undo = || {
+        apply::systemctl(&["disable", "--now"], plan)?;
+        // No other member can exist, because the join service has not started.
+        host::run(&std::env::current_exe()?.to_string_lossy(), &["adopt", "--config", CONFIG, "--undo", "--only-primary"])?;
+        host::run("systemctl", &["enable", "--now", unit])
+    };
+    let cause = error.to_string();
+    let cause = cause.split(cluster::STILL_RUNNING).next().unwrap_or_default();
+    match undo() {
+        Ok(_) => bail!("the adoption is undone, and {unit} runs again: {cause}. Read `journalctl -u regent-supervisor`"),
+        Err(also) => bail!("{unit} is down ({also:#}): run `regent adopt --undo --only-primary`, and start it: {cause}"),
+    }
 }
 
 fn command(config: &Path, old: &Instance, options: &AdoptOptions) -> anyhow::Result<Command> {

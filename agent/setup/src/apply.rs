@@ -7,10 +7,12 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use regent_core::{MemberId, Reason};
-use regent_node::config::Config;
+use regent_node::config::ignored_files::DISPLACED_SERVER_OPTIONS;
+use regent_node::config::{Config, Database};
 use regent_sys::file;
 use regent_sys::fs::{self, Permissions};
 
+use crate::apparmor::Profile;
 use crate::instance::Instance;
 use crate::plan::{File, Plan, Readers, is_shareable};
 use crate::{AGENT_DIR, CA_DIR, CONFIG, ETC, TLS_DIR, config_text, host};
@@ -40,14 +42,18 @@ pub(crate) fn setup_state() -> anyhow::Result<SetupState> {
     }
 }
 
-/// Checks that nothing blocks the plan, and listens on the member's ports.
-pub(crate) fn preflight(plan: &Plan) -> anyhow::Result<Vec<TcpListener>> {
+/// Checks that nothing blocks the plan, adds the server's AppArmor profile to it, and listens on the member's ports.
+pub(crate) fn preflight(plan: &mut Plan) -> anyhow::Result<Vec<TcpListener>> {
     let config = config_text::parse(&plan.config)?;
     // Require an empty parent directory, because a reclone deletes the data directory's siblings.
     let remedy = "the data directory needs an empty parent. Move the contents away, or give `regent init` another --data-dir";
     data_parent(&config).map_or(Ok(()), |parent| host::require_empty(parent, remedy))?;
     plan.disable.iter().try_for_each(Instance::require_stoppable)?;
     config.virtual_ip.iter().try_for_each(crate::virtual_ip::preflight)?;
+    require_locale(&config)?;
+    if let Some((binary, parent)) = config.supervisor.as_ref().and_then(|own| own.command.first()).zip(data_parent(&config)) {
+        plan.apparmor = Profile::find(Path::new(binary), parent)?.map(Box::new);
+    }
     let listen = &config.listen;
     let ports = [listen.peer, listen.api, listen.read_write].into_iter().chain(listen.read_only);
     let mut listeners = ports.map(|port| host::listen(listen.host, port)).collect::<Result<Vec<_>, _>>()?;
@@ -61,6 +67,17 @@ pub(crate) fn preflight(plan: &Plan) -> anyhow::Result<Vec<TcpListener>> {
         }
     }
     Ok(listeners)
+}
+
+/// PostgreSQL refuses connections to a database whose locale the host lacks.
+fn require_locale(config: &Config) -> anyhow::Result<()> {
+    let arguments = config.database.as_ref().map(Database::initdb_args).unwrap_or_default();
+    let Some(locale) = arguments.split(' ').find_map(|argument| argument.strip_prefix("--locale=")) else { return Ok(()) };
+    let canonical = |name: &str| name.to_lowercase().replace(['-', '\'', '"'], "");
+    let is_installed = host::run("locale", &["-a"])?.lines().any(|installed| canonical(installed) == canonical(locale));
+    let message = format!("this host lacks the locale {locale}: install it, for example with `dpkg-reconfigure locales`");
+    ensure!(is_installed, Reason::ConfigInvalid.tag(message));
+    Ok(())
 }
 
 fn data_parent(config: &Config) -> Option<&Path> {
@@ -84,6 +101,7 @@ pub(crate) fn prepare(plan: &Plan) -> anyhow::Result<()> {
         let id = |flag| anyhow::Ok(Some(host::run("id", &[flag, user])?.parse()?));
         fs::chown(parent, id("-u")?, id("-g")?).with_context(|| format!("cannot give {} to {user}", parent.display()))?;
     }
+    plan.apparmor.iter().zip(data_parent(&config)).try_for_each(|(profile, parent)| profile.extend(parent))?;
     // The configuration is written last. If it exists, rewrite nothing: the operator may have edited any of the files.
     if !Path::new(CONFIG).exists() {
         plan.files.iter().try_for_each(write)?;
@@ -114,7 +132,7 @@ pub(crate) fn roll_back(plan: &Plan) -> anyhow::Result<()> {
     fs::remove_file(CONFIG).context(CONFIG)
 }
 
-fn systemctl(action: &[&str], plan: &Plan) -> anyhow::Result<()> {
+pub(crate) fn systemctl(action: &[&str], plan: &Plan) -> anyhow::Result<()> {
     let arguments: Vec<&str> = action.iter().copied().chain(plan.units.iter().map(String::as_str)).collect();
     host::run("systemctl", &arguments).map(drop)
 }
@@ -134,7 +152,21 @@ pub(crate) fn disable(old: &Instance) -> anyhow::Result<()> {
     if let Some(path) = old.start_conf().filter(|path| path.exists()) {
         fs::write(path, "manual\n")?;
     }
-    old.unit.iter().try_for_each(|unit| host::run("systemctl", &["disable", "--now", unit]).map(drop))
+    let Some(unit) = &old.unit else { return Ok(()) };
+    let options = Path::new(DISPLACED_SERVER_OPTIONS);
+    if unit == "mysql.service" && options.parent().is_some_and(Path::exists) {
+        let text = "# Regent's server has the port, and does not read this file.\n[mysqld]\nskip-networking\n";
+        write(&File::new(options, Readers::Everyone, text))?;
+    }
+    // A unit that the operator has written cannot be masked, and neither can one that is masked already.
+    let is_packaged = fs::symlink_metadata(Path::new("/etc/systemd/system").join(unit)).is_err();
+    if host::has_unit(unit) || is_packaged {
+        host::run("systemctl", &["disable", "--now", unit])?;
+    }
+    if is_packaged {
+        host::run("systemctl", &["mask", unit])?;
+    }
+    Ok(())
 }
 
 pub(crate) fn read(path: impl AsRef<Path>) -> anyhow::Result<String> {

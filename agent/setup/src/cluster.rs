@@ -14,6 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{TLS_DIR, apply, protocol};
 
+pub(crate) const STILL_RUNNING: &str = ". Its services keep running";
+
 /// Asks the members in turn for the cluster's status, and returns the first reply that names a Raft leader.
 pub(crate) async fn view(config: &Config) -> anyhow::Result<ClusterView> {
     let mut roots = rustls::RootCertStore::empty();
@@ -54,7 +56,7 @@ pub(crate) async fn wait(
         };
         if started.elapsed() > max_wait {
             bail!(Reason::NotReady.tag(format!(
-                "{name} is not ready after {max_wait:?}: {reason}. Its services keep running: read \
+                "{name} is not ready after {max_wait:?}: {reason}{STILL_RUNNING}: read \
                  `journalctl -u regent-agent -u regent-supervisor`, or repeat this command to wait longer"
             )));
         }

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use regent_core::server_settings::initdb_locale_args;
 use regent_core::versions::Version;
 use regent_core::{EngineKind, MemberId, Reason};
-use regent_node::config::Config;
+use regent_node::config::{Config, Database};
 use regent_node::fencing::FencingFile;
 use regent_sys::fs;
 use serde_json::json;
@@ -38,6 +39,9 @@ pub struct Args {
     /// Run the database servers on this port. The default is 5432 or 3306.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1024..))]
     port: Option<u16>,
+    /// Create PostgreSQL's databases with this locale: en_US.UTF-8, or ICU's de-DE. The default, C.UTF-8, sorts by code point.
+    #[arg(long, value_name = "NAME", value_parser = initdb_locale_args, conflicts_with_all = ["from", "store"])]
+    locale: Option<String>,
     /// Derive the timings from this lease instead of the default stall tolerance of 5 s.
     #[arg(long, value_name = "MS")]
     lease_ms: Option<u64>,
@@ -92,6 +96,10 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             return Ok(());
         }
         plan.as_ref().map_or_else(apply::require_running, |plan| bootstrap(args, plan, &config, &lock))?;
+        if let Some(plan) = &plan {
+            adopt::await_server(plan, &config, args.options.timeout).await?;
+            apply::finish()?;
+        }
         enable_joining(args, &config, plan.as_ref()).await
     })
 }
@@ -133,7 +141,12 @@ async fn plan(args: &Args) -> anyhow::Result<Plan> {
     let address = args.options.address.map_or_else(host::address, Ok)?;
     let (server, origin, instances) = inspect(args).await?;
     let cache_mb = plan::cache_mb(server.engine, host::memory_mb(), args.options.cache_mb)?;
-    let (logins, files) = logins_and_files(&origin, &server, cache_mb);
+    let (mut logins, files) = logins_and_files(&origin, &server, cache_mb);
+    if let Some(arguments) = &args.locale {
+        let is_new = server.engine == EngineKind::Postgres && matches!(origin, Origin::Empty);
+        ensure!(is_new, Reason::InvalidRequest.tag("--locale is for a PostgreSQL cluster that starts empty: leave it out"));
+        logins += &format!("  initdb_args: {}\n", json!(arguments));
+    }
     let (adopt, rebuild) = match origin {
         Origin::Empty => (None, None),
         Origin::Adopted(old) => (Some(old), None),
@@ -154,7 +167,7 @@ async fn plan(args: &Args) -> anyhow::Result<Plan> {
     let mut plan = Plan { disable: instances, adopt, rebuild, ..Plan::new(&template, FIRST_MEMBER_ID, &machine, &[])? };
     plan.files.extend(files);
     plan.overrides_cache = args.options.cache_mb.is_some();
-    let _listeners = (apply::preflight(&plan)?, host::listen(address, args.join_port)?);
+    let _listeners = (apply::preflight(&mut plan)?, host::listen(address, args.join_port)?);
     args.virtual_ip.iter().try_for_each(|address| virtual_ip::require_unused(SocketAddr::new(*address, args.join_port)))?;
     if let Some(text) = devices {
         let file = FencingFile::parse(&text).with_context(|| Reason::ConfigInvalid.tag("cannot use --fencing-file"))?;
@@ -207,6 +220,7 @@ fn require_unchanged(args: &Args, config: &Config) -> anyhow::Result<()> {
             "--virtual-ip",
             args.virtual_ip.is_none() || args.virtual_ip == config.virtual_ip.as_ref().map(|virtual_ip| virtual_ip.address),
         ),
+        ("--locale", args.locale.is_none() || args.locale.as_deref() == config.database.as_ref().map(Database::initdb_args)),
         ("--engine", args.engine.is_none_or(|engine| engine == config.engine)),
         ("--port", args.port.is_none_or(|port| port == config.server_ports()[0])),
         ("--data-dir", args.data_dir.is_none() || args.data_dir.as_ref() == data_dir),
@@ -229,8 +243,7 @@ fn bootstrap(args: &Args, plan: &Plan, config: &Config, lock: &fs::File) -> anyh
     apply::certificates(FIRST_MEMBER_ID)?.iter().try_for_each(apply::write)?;
     plan.adopt.iter().try_for_each(|old| adopt::run(plan, old, &args.adoption, lock))?;
     args.rebuild.run(plan, config, lock)?;
-    apply::start(plan)?;
-    apply::finish()
+    apply::start(plan)
 }
 
 /// Waits for the member, starts the join service and prints the `regent join` command.

@@ -110,11 +110,11 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
         cluster.config = config_text::without_keys(&cluster.config, &["fencing_file"]);
     }
     let (machine, disable) = inspect(&args.options, candidate, &cluster)?;
-    let draft = Plan { disable, ..Plan::new(&cluster.config, cluster.next_id, &machine, &cluster.members)? };
+    let mut draft = Plan { disable, ..Plan::new(&cluster.config, cluster.next_id, &machine, &cluster.members)? };
     for file in config_text::named_files(&draft.config, args.witness)? {
         ensure!(plan::is_shareable(&file) || file.exists(), "the configuration names {}: copy it to this host", file.display());
     }
-    let _listeners = apply::preflight(&draft)?;
+    let _listeners = apply::preflight(&mut draft)?;
     protocol::require_reachable("this host", &cluster.endpoints).await?;
     client.call::<()>(Call::Probe(candidate)).await?;
     fencing.iter().try_for_each(|file| crate::fencing::check_devices(file, candidate.address, true))?;
@@ -126,7 +126,8 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
         if let Some(Grant { id, members, files }) = client.call(Call::Admit(candidate)).await? {
             let all_shareable = files.iter().all(|file| plan::is_shareable(&file.path));
             ensure!(all_shareable, "{} sent a file outside {ETC}: check whether that host is compromised", args.service);
-            let mut plan = Plan { disable: draft.disable, ..Plan::new(&cluster.config, id, &machine, &members)? };
+            let mut plan =
+                Plan { disable: draft.disable, apparmor: draft.apparmor, ..Plan::new(&cluster.config, id, &machine, &members)? };
             plan.files.extend(files.into_iter().filter(|file| file.path != Path::new(crate::fencing::FILE) || fencing.is_some()));
             plan.overrides_cache = args.options.cache_mb.is_some();
             return Ok(plan);

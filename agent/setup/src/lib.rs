@@ -15,6 +15,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::disallowed_methods))]
 
 mod adopt;
+mod apparmor;
 mod apply;
 mod cluster;
 mod config_text;

@@ -8,6 +8,7 @@ use regent_node::config::Config;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::apparmor::Profile;
 use crate::config_text::{self, Machine, Peer};
 use crate::instance::Instance;
 use crate::rebuild::Inheritance;
@@ -44,6 +45,8 @@ pub(crate) struct Plan {
     pub(crate) overrides_cache: bool,
     #[serde(default)]
     pub(crate) rebuild: Option<Box<Inheritance>>,
+    #[serde(default)]
+    pub(crate) apparmor: Option<Box<Profile>>,
 }
 
 impl File {
@@ -69,16 +72,27 @@ impl Plan {
             units.push("regent-archive".to_owned());
             units.extend(base.virtual_ip.is_some().then(|| crate::virtual_ip::UNIT.to_owned()));
         }
-        Ok(Self { id, config, files, disable: Vec::new(), adopt: None, units, overrides_cache: false, rebuild: None })
+        Ok(Self {
+            id,
+            config,
+            files,
+            disable: Vec::new(),
+            adopt: None,
+            units,
+            overrides_cache: false,
+            rebuild: None,
+            apparmor: None,
+        })
     }
 
     pub(crate) fn steps(&self) -> Vec<String> {
         let disable = |old: &Instance| {
-            Some(format!("Stop and disable {}. Its empty database stays in {}.", old.unit.as_ref()?, old.directory.display()))
+            Some(format!("Stop and mask {}. Its empty database stays in {}.", old.unit.as_ref()?, old.directory.display()))
         };
         let mut steps = vec![format!("Write the configuration, certificates and passwords of {} to {ETC}.", self.id)];
         steps.extend(self.disable.iter().filter_map(disable));
         steps.extend(self.adopt.iter().map(|old| format!("Stop the server on {} and adopt its data.", old.directory.display())));
+        steps.extend(self.apparmor.iter().map(|profile| format!("Allow Regent's directories in {}.", profile.file.display())));
         steps.extend(self.rebuild.iter().flat_map(|inheritance| inheritance.steps()));
         steps.push(format!("Enable and start {}.", self.units.join(", ")));
         steps

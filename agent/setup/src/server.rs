@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use regent_core::versions::{self, Version};
 use regent_core::{EngineKind, Reason};
-use regent_sys::fs;
 
 use crate::host;
 
@@ -45,17 +44,13 @@ impl Server {
 
     /// Checks the server's prerequisites other than its binary.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
-        let (user, binary) = (self.user(), self.binary.display());
+        let user = self.user();
         ensure!(host::run("id", &[user]).is_ok(), "the user {user}, who runs the server, does not exist: create it");
         let can_clone = self.engine != EngineKind::Mariadb
             || ["mariadb-backup", "mariabackup"]
                 .iter()
                 .any(|tool| self.binary.with_file_name(tool).exists() || host::run(tool, &["--version"]).is_ok());
         ensure!(can_clone, Reason::ProgramMissing.tag("MariaDB members clone with mariadb-backup: install that package"));
-        let profiles = fs::read_to_string("/sys/kernel/security/apparmor/profiles").unwrap_or_default();
-        if profiles.contains(&format!("{binary} (enforce)")) {
-            eprintln!("warning: AppArmor confines {binary}. Its profile must allow /run/regent and the data directory's parent.");
-        }
         Ok(())
     }
 }

@@ -57,6 +57,24 @@ check_files() {
   done
 }
 
+# MySQL loads no library while it validates, and starts without one that is missing.
+check_libraries() {
+  local option entry directory='' entries=()
+  for option; do
+    case ${option%%=*} in
+      --*plugin[-_]dir) directory=${option#*=} ;;
+      --*plugin[-_]load[-_]add | --loose-components) IFS=';, ' read -ra entry <<<"${option#*=}" && entries+=("${entry[@]}") ;;
+    esac
+  done
+  [ ${#entries[@]} -gt 0 ] || return 0
+  [ -n "$directory" ] ||
+    directory=$("${server[@]}" --no-defaults --verbose --help --datadir="$scratch" 2>/dev/null | sed -n 's/^plugin-dir  *//p')
+  for option in "${entries[@]}"; do
+    option=${option##*[=/]}
+    [ -z "$option" ] || [ -e "$directory/${option%.so}.so" ] || echo "[ERROR] $directory has no library ${option%.so}.so"
+  done
+}
+
 # The host's memory, or the container's limit if that is lower.
 memory_mb() {
   local kb bytes file
@@ -69,7 +87,11 @@ memory_mb() {
 
 case $engine in
   postgres) check_postgres "$@" >/dev/null ;;
-  mysql) check_files "$@"; "${server[@]}" --no-defaults --validate-config "$@" --datadir="$scratch" --log-error-verbosity=2 ;;
+  mysql)
+    check_files "$@"
+    check_libraries "$@"
+    "${server[@]}" --no-defaults --validate-config "$@" --datadir="$scratch" --log-error-verbosity=2
+    ;;
   mariadb) check_files "$@"; "${server[@]}" --no-defaults --help --verbose "$@" --datadir="$scratch" --tmpdir="$scratch" >/dev/null ;;
 esac
 code=$?

@@ -18,6 +18,7 @@ mod pod;
 mod replica;
 mod report;
 mod rules;
+mod trial;
 mod undo;
 
 use std::io::Write as _;
@@ -167,6 +168,7 @@ fn inspect(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
         _ => regent_engine::PreflightReport::default(),
     };
     findings.extend(old.findings.clone());
+    findings.extend(server.as_ref().filter(|_| !args.source.is_pod()).and_then(|_| trial::check(config, &from, &old.heritage)));
     findings.extend(paths::follow_move(&mut old.heritage.settings, &from, &database.data_dir));
     findings.extend(server.as_ref().and_then(|server| server.check_security_profile(&database.data_dir)));
     findings.extend(server_version::compare(config, &old.heritage, TransferMethod::InPlace));

@@ -106,7 +106,7 @@ impl<'a> Workspace<'a> {
         Ok(server.close().await?)
     }
 
-    /// Copies the stopped server's data directory, with reflinks where the file system supports them.
+    /// Copies the stopped server's data directory, with reflinks where coreutils 9 and the file system support them.
     fn copy_stopped_server(&self) -> anyhow::Result<()> {
         println!("copying the data …");
         // Create the directory here, because `cp` runs as the server's user, who may not be able to write to the parent.
@@ -334,12 +334,8 @@ pub(super) fn copy(config: &Config, from: &[&Path], to: &Path) -> anyhow::Result
     if from.is_empty() {
         return Ok(());
     }
-    let output = crate::server_user::host_tool(config, "cp")?
-        .args(["-a", "--reflink=auto", "--"])
-        .args(from)
-        .arg(to)
-        .output()
-        .context("cannot run cp")?;
+    let output =
+        crate::server_user::host_tool(config, "cp")?.args(["-a", "--"]).args(from).arg(to).output().context("cannot run cp")?;
     ensure!(output.status.success(), "cannot copy to {}: {}", to.display(), String::from_utf8_lossy(&output.stderr).trim());
     Ok(())
 }

@@ -9,11 +9,7 @@ use crate::error::{EngineError, Fault};
 
 const RESERVED_NAME: &str = "regent";
 
-/// These plugins are loaded by Regent, or by the server itself.
-const ALWAYS_LOADED_PLUGINS: [&str; 6] =
-    ["clone", "mysqlx", "rpl_semi_sync_source", "rpl_semi_sync_replica", "rpl_semi_sync_master", "rpl_semi_sync_slave"];
-
-pub(super) async fn examine(kind: EngineKind, login: &SocketLogin) -> Result<PreflightReport, EngineError> {
+pub(super) async fn examine(kind: EngineKind, login: &SocketLogin, options: &[String]) -> Result<PreflightReport, EngineError> {
     let facts = Facts::read(kind, login).await?;
     let is_mariadb = facts.variable("version").contains("MariaDB") || facts.variable("version_comment").contains("MariaDB");
     if is_mariadb != (kind == EngineKind::Mariadb) {
@@ -21,17 +17,18 @@ pub(super) async fn examine(kind: EngineKind, login: &SocketLogin) -> Result<Pre
         let detail = format!("the server is {other}, but the configuration says {kind}: correct `engine`");
         return Err(EngineError::new("query the old server", Fault::Refused, detail));
     }
-    Ok(build_report(kind, &facts))
+    Ok(build_report(kind, &facts, options))
 }
 
-fn build_report(kind: EngineKind, facts: &Facts) -> PreflightReport {
-    let settings = Settings::classify(kind, facts);
+fn build_report(kind: EngineKind, facts: &Facts, options: &[String]) -> PreflightReport {
+    let mut settings = Settings::classify(kind, facts);
     let mut findings = collect_findings(kind, facts);
+    findings.extend(super::family_options::complete(kind, facts, options, &mut settings));
     findings.extend(check_hostname_accounts(facts, &settings));
     findings.extend(Finding::for_objects(
         false,
         &settings.transient,
-        "parameters changed at runtime are not migrated, nor are their values in the option files",
+        "parameters changed at runtime are not migrated",
         "add them to `database.server_settings` to keep them",
     ));
     let is_path =
@@ -211,19 +208,6 @@ fn check_plugins(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
         "old plugins that prevent Regent's from loading",
         "UNINSTALL PLUGIN each",
     ));
-    let config_only: Vec<String> = facts
-        .plugins
-        .iter()
-        .filter(|plugin| !plugin.installed && !plugin.name.starts_with("keyring"))
-        .filter(|plugin| !ALWAYS_LOADED_PLUGINS.contains(&plugin.name.to_lowercase().as_str()))
-        .map(|plugin| format!("{} ({})", plugin.name, plugin.library))
-        .collect();
-    findings.extend(Finding::for_objects(
-        true,
-        &config_only,
-        "plugins that only the old configuration loads (plugin_load, plugin_load_add)",
-        "remove them there, restart, and run INSTALL PLUGIN … SONAME '…' to register them in the data directory",
-    ));
     findings
 }
 
@@ -339,7 +323,7 @@ mod tests {
     #[test]
     fn stopped_replication_source_is_not_reported_as_upstream() {
         let profile = |active_sources| {
-            build_report(EngineKind::Mysql, &Facts { sources: names(&["db1"]), active_sources, ..Facts::default() }).heritage
+            build_report(EngineKind::Mysql, &Facts { sources: names(&["db1"]), active_sources, ..Facts::default() }, &[]).heritage
         };
         assert_eq!(profile(Vec::new()).upstream, "", "a manually promoted server has no upstream");
         assert_eq!(profile(names(&["db1"])).upstream, "db1");
@@ -359,12 +343,11 @@ mod tests {
     }
 
     #[test]
-    fn plugins_loaded_only_by_the_old_configuration_are_refused() {
-        assert_blocker(EngineKind::Mysql, &facts_with_plugin("auth_socket", false), "auth_socket (auth_socket.so)");
+    fn plugin_that_only_the_old_configuration_loads_is_carried_over() {
         assert_blocker(EngineKind::Mysql, &facts_with_plugin("rpl_semi_sync_master", true), "rpl_semi_sync_master");
-        assert!(blockers(EngineKind::Mysql, &facts_with_plugin("auth_socket", true)).is_empty());
-        assert!(blockers(EngineKind::Mysql, &facts_with_plugin("keyring_file", false)).is_empty());
-        assert!(blockers(EngineKind::Mariadb, &facts_with_plugin("server_audit", false)).is_empty());
+        let settings =
+            |installed| build_report(EngineKind::Mysql, &facts_with_plugin("auth_socket", installed), &[]).heritage.settings;
+        assert_eq!((&*settings(false)["plugin_load_add"], settings(true).get("plugin_load_add")), ("auth_socket.so", None));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use regent_core::{EngineKind, server_settings};
 use super::family_facts::{Facts, Login};
 use super::is_managed;
 use super::runtime_changes::{self, RuntimeChange};
+use crate::mysql::settings::DISABLED_ENGINES;
 
 /// The old server's parameters, grouped by how Regent treats them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,7 +84,8 @@ impl Settings {
             let is_valid = server_settings::check_value(kind, &name, &value)
                 .and_then(|()| server_settings::check_init_sql(kind, &name, &value))
                 .is_ok();
-            if is_managed(kind, &name) || !is_valid {
+            // The old server's list is no decision to do without the rows of MyISAM tables in clones and backups.
+            if is_managed(kind, &name) || !is_valid || name == DISABLED_ENGINES {
                 settings.managed.insert(name, value);
             } else if setting.set_at_runtime {
                 let is_persisted = facts.explicit_settings.iter().any(|other| other.name == name && !other.set_at_runtime);
@@ -104,6 +106,11 @@ impl Settings {
                 settings.kept.remove(&format!("loose_{name}"));
                 settings.kept.insert(name.to_owned(), value.clone());
             }
+        }
+        if let Some(mode) = settings.kept.get_mut("sql_mode").filter(|_| kind == EngineKind::Mysql) {
+            // Otherwise `CREATE TEMPORARY TABLE … ENGINE=MEMORY` would fail. The server lists the parts of `TRADITIONAL` too.
+            let flags = mode.split(',').filter(|flag| !["NO_ENGINE_SUBSTITUTION", "TRADITIONAL"].contains(flag));
+            *mode = Vec::from_iter(flags).join(",");
         }
         if !facts.is_on("log_bin") {
             // Without a binlog the old value was unused, so drop it. MariaDB's default would keep binlogs until the disk is full.
@@ -137,7 +144,7 @@ impl Login {
     }
 }
 
-fn is_host_specific(name: &str, value: &str) -> bool {
+pub(super) fn is_host_specific(name: &str, value: &str) -> bool {
     // Members disable the X protocol, so they would not recognize `mysqlx_` options.
     HOST_SPECIFIC_VARIABLES.contains(&name) || name.starts_with("mysqlx_") || (name == "tmpdir" && value == "/tmp")
 }

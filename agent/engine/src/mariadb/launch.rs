@@ -6,6 +6,7 @@ use regent_supervisor::protocol::{Start, StartRepair};
 use regent_supervisor::relay::RELAY_LOG;
 
 use crate::config::{Config, other_engine_files};
+use crate::mysql_family::plugins::split_values;
 use crate::mysql_family::secret_options;
 use crate::{password_recovery, replication_tls};
 
@@ -70,27 +71,17 @@ pub(super) fn start(config: &Config) -> Start {
         // supervisor creates `<data>.tmp`.
         format!("--tmpdir={}.tmp", config.data_dir.display()),
         format!("--innodb-buffer-pool-size={}M", config.cache_mb),
-        "--max-relay-log-size=134217728".to_owned(),
-        // Keep binlogs small: crash recovery reads the whole newest one. Before 11.4, so does a new primary for each replica that
-        // connects.
-        "--max-binlog-size=16M".to_owned(),
-        // By default the server keeps binlogs forever, and purges only if it has a replica.
-        "--binlog-expire-logs-seconds=86400".to_owned(),
-        "--loose-slave-connections-needed-for-purge=0".to_owned(),
-        // Annotations add an event per statement, which slows commits: a replica syncs every event before it acknowledges.
-        "--binlog-annotate-row-events=OFF".to_owned(),
-        // Older clusters depend on this. A new one turns it off in its configuration.
-        "--log-bin-trust-function-creators=ON".to_owned(),
-        // The agent enables the scheduler only on the primary. See `wants_events`.
-        "--event-scheduler=OFF".to_owned(),
     ];
+    args.extend(DEFAULTS.iter().map(|arg| (*arg).to_owned()));
     args.extend(character_set_option(config));
     // The user's parameters override the defaults above. Regent's managed ones come last, so that they win even if validation
     // failed to refuse a conflicting user parameter.
     args.extend(replication_tls::certificate_arguments(config));
     let custom = config.server_settings.iter();
     let custom = custom.filter(|(name, value)| !is_scheduler(name) && is_applied(EngineKind::Mariadb, name, value));
-    args.extend(custom.map(|(name, value)| format!("--{name}={value}")));
+    args.extend(
+        custom.flat_map(|(name, value)| split_values(name, value).into_iter().map(move |value| format!("--{name}={value}"))),
+    );
     args.extend([
         format!("--datadir={}", config.data_dir.display()),
         format!("--socket={run_dir}/mariadb.sock"),
@@ -99,7 +90,7 @@ pub(super) fn start(config: &Config) -> Start {
         format!("--port={}", config.port),
         format!("--extra-port={}", config.admin_port),
         format!("--server-id={}", config.member.0),
-        format!("--report-host=m{}", config.member.0),
+        // Without `report_host`, the primary lists a replica under the address that it has connected from.
         format!("--report-port={}", config.port),
         format!("--relay-log={RELAY_LOG}"),
         format!("--init-connect={REJECT_CLIENTS}"),
@@ -125,8 +116,24 @@ pub(super) fn start_for_setup(config: &Config) -> Start {
     Start { args: secret_options::remove(start.args), ..start }
 }
 
+pub(crate) const DEFAULTS: &[&str] = &[
+    "--max-relay-log-size=134217728",
+    // Keep binlogs small: crash recovery reads the whole newest one. Before 11.4, so does a new primary for each replica that
+    // connects.
+    "--max-binlog-size=16M",
+    // By default the server keeps binlogs forever, and purges only if it has a replica.
+    "--binlog-expire-logs-seconds=86400",
+    "--loose-slave-connections-needed-for-purge=0",
+    // Annotations add an event per statement, which slows commits: a replica syncs every event before it acknowledges.
+    "--binlog-annotate-row-events=OFF",
+    // Older clusters depend on this. A new one turns it off in its configuration.
+    "--log-bin-trust-function-creators=ON",
+    // The agent enables the scheduler only on the primary. See `wants_events`.
+    "--event-scheduler=OFF",
+];
+
 /// The managed options whose values are the same for every member.
-const FIXED_OPTIONS: &[&str] = &[
+pub(crate) const FIXED_OPTIONS: &[&str] = &[
     "--extra-max-connections=16",
     "--skip-name-resolve",
     "--read-only=ON",

@@ -6,15 +6,21 @@
 //!
 //! The supervisor appends the persisted variables, because their file is in the data directory.
 
+use std::net::IpAddr;
+
 use regent_core::EngineKind;
-use regent_core::server_settings::{canonical_name, is_applied};
+use regent_core::server_settings::{canonical_name, is_applied, variable_name};
 use regent_core::settings::Acknowledge;
 
 use crate::config::Config;
-use crate::mysql_family::{external_files, secret_options};
+use crate::mysql_family::{external_files, plugins, secret_options};
 
 /// Overrides a named time zone, with which a server that has no time zone tables would not start.
 const SYSTEM_TIME_ZONE: &str = "--default-time-zone=SYSTEM";
+pub(crate) const DISABLED_ENGINES: &str = "disabled_storage_engines";
+/// The server's default without `NO_ENGINE_SUBSTITUTION`. The server cannot exempt temporary tables from the disabled engines, so
+/// a table that asks for one gets InnoDB.
+const SUBSTITUTING_MODE: &str = "ONLY_FULL_GROUP_BY,STRICT_TRANS_TABLES,NO_ZERO_IN_DATE,NO_ZERO_DATE,ERROR_FOR_DIVISION_BY_ZERO";
 
 /// Arguments of the member's server. It starts read-only, not replicating, closed to clients and without semi-sync.
 pub(super) fn arguments(config: &Config, acknowledge: Acknowledge) -> Vec<String> {
@@ -26,14 +32,28 @@ pub(super) fn arguments(config: &Config, acknowledge: Acknowledge) -> Vec<String
         // three-server cluster a fifth of its throughput.
         args.push(option("binlog-transaction-compression", "ON"));
     }
-    args.extend(user_settings(config).map(|(name, value)| user_option(name, value)));
+    args.extend(user_options(config, |_| true));
     args.extend(managed_args(config));
     args
 }
 
-/// The user's parameters, without those that Regent ignores.
-fn user_settings(config: &Config) -> impl Iterator<Item = &(String, String)> {
-    config.server_settings.iter().filter(|(name, value)| is_applied(EngineKind::Mysql, name, value))
+/// The options for the user's parameters that are `wanted`, without those that Regent ignores.
+fn user_options(config: &Config, wanted: impl Fn(&str) -> bool) -> Vec<String> {
+    let applied = config.server_settings.iter().filter(|(name, value)| is_applied(EngineKind::Mysql, name, value));
+    let all = || config.server_settings.iter().map(|(name, value)| (name, value));
+    let options = applied.filter(|(name, _)| wanted(name) && variable_name(name) != plugins::COMPONENTS);
+    let options = options.flat_map(|(name, value)| {
+        // The server knows a plugin's variables only once it is loaded, which is never while it initializes. Besides
+        // components, only named key caches have a dot.
+        let is_of_component = name.contains('.') && !name.contains(".key");
+        let name = if is_of_component || plugins::provides(all(), name) { format!("loose_{name}") } else { name.clone() };
+        plugins::split_values(&name, value).into_iter().map(move |value| user_option(&name, value))
+    });
+    options.collect()
+}
+
+pub(super) fn user_value<'a>(config: &'a Config, variable: &str) -> Option<&'a str> {
+    config.server_settings.iter().rfind(|(name, _)| variable_name(name) == variable).map(|(_, value)| value.as_str())
 }
 
 fn user_option(name: &str, value: &str) -> String {
@@ -91,8 +111,7 @@ pub(super) fn recipient_args(config: &Config, data: &str) -> Vec<String> {
 
 /// The user's options, without those that put files outside the data directory ([`external_files`]).
 fn single_dir_options(config: &Config) -> Vec<String> {
-    let settings = user_settings(config).filter(|(name, _)| !external_files::is_external_path(EngineKind::Mysql, name));
-    secret_options::remove(settings.map(|(name, value)| user_option(name, value)).collect())
+    secret_options::remove(user_options(config, |name| !external_files::is_external_path(EngineKind::Mysql, name)))
 }
 
 fn option(name: &str, value: &str) -> String {
@@ -118,58 +137,68 @@ fn default_args(config: &Config) -> Vec<String> {
         option("innodb-buffer-pool-size", &format!("{}M", config.cache_mb.max(16))),
         option("innodb-redo-log-capacity", &format!("{}M", (config.cache_mb / 2).clamp(32, 4096))),
     ];
-    let fixed = [
-        "innodb-log-buffer-size=4M",
-        "key-buffer-size=64K",
-        "temptable-max-ram=64M",
-        "table-open-cache=1000",
-        "table-definition-cache=600",
-        "max-connections=200",
-        "skip-name-resolve=ON",
-        // All clients connect through a few routers. With name resolution on, a hundred failed connections would block a whole
-        // router.
-        "max-connect-errors=4294967295",
-        // Safe, because the binlog has rows, not statements. The option is deprecated, hence `loose`.
-        "loose-log-bin-trust-function-creators=ON",
-        // Regent checks versions before a promotion, so replicas must not stop replicating from a newer primary afterwards.
-        "loose-replica-allow-higher-version-source=ON",
-        "log-error-verbosity=2",
-        "binlog-expire-logs-seconds=86400",
-        // Keep binlogs small. A new primary scans its newest binlog for each replica that connects, at 10 ms per MiB of small
-        // transactions, which delays its first commit by 10 s at the default of 1 GiB. Crash recovery scans the file too.
-        "max-binlog-size=16M",
-        // A replica applies a group commit in parallel, with one sync. Four workers are too few: 64 clients write twice as fast
-        // as four workers apply, and a failover waits for the backlog.
-        "replica-parallel-workers=16",
-        "performance-schema-digests-size=0",
-        "performance-schema-error-size=0",
-        "performance-schema-events-statements-history-size=0",
-        "performance-schema-events-statements-history-long-size=0",
-        "performance-schema-events-stages-history-size=0",
-        "performance-schema-events-stages-history-long-size=0",
-        "performance-schema-events-waits-history-size=0",
-        "performance-schema-events-waits-history-long-size=0",
-        "performance-schema-events-transactions-history-size=0",
-        "performance-schema-events-transactions-history-long-size=0",
-        "performance-schema-accounts-size=0",
-        "performance-schema-hosts-size=0",
-        "performance-schema-users-size=0",
-        "performance-schema-max-statement-classes=0",
-        "performance-schema-max-memory-classes=0",
-        "performance-schema-max-table-instances=0",
-        "performance-schema-max-table-handles=0",
-        "performance-schema-max-file-classes=0",
-        "performance-schema-max-mutex-classes=0",
-        "performance-schema-max-rwlock-classes=0",
-        "performance-schema-max-cond-classes=0",
-        "performance-schema-max-program-instances=0",
-        "performance-schema-max-prepared-statements-instances=0",
-        "performance-schema-max-sql-text-length=0",
-        "performance-schema-max-digest-length=0",
-    ];
-    args.extend(fixed.map(|arg| format!("--{arg}")));
+    // Tools such as gh-ost look for the replicas at the addresses that these report.
+    let address = config.listen.parse().ok().filter(|address: &IpAddr| !address.is_unspecified());
+    args.extend(address.map(|address| option("report-host", &address.to_string())));
+    if user_value(config, DISABLED_ENGINES).is_none() {
+        args.push(option("sql-mode", SUBSTITUTING_MODE));
+    }
+    args.extend(DEFAULTS.iter().map(|arg| format!("--{arg}")));
     args
 }
+
+pub(crate) const DEFAULTS: &[&str] = &[
+    "innodb-log-buffer-size=4M",
+    "key-buffer-size=64K",
+    "temptable-max-ram=64M",
+    "table-open-cache=1000",
+    "table-definition-cache=600",
+    "max-connections=200",
+    "skip-name-resolve=ON",
+    // All clients connect through a few routers. With name resolution on, a hundred failed connections would block a whole
+    // router.
+    "max-connect-errors=4294967295",
+    // Safe, because the binlog has rows, not statements. The option is deprecated, hence `loose`.
+    "loose-log-bin-trust-function-creators=ON",
+    // Regent checks versions before a promotion, so replicas must not stop replicating from a newer primary afterwards.
+    "loose-replica-allow-higher-version-source=ON",
+    // `CLONE` copies tables of these engines without rows, and a restart empties MEMORY tables. ROCKSDB and TOKUDB are
+    // Percona's.
+    "disabled-storage-engines=MyISAM,MEMORY,ARCHIVE,MERGE,FEDERATED,BLACKHOLE,ROCKSDB,TOKUDB",
+    "log-error-verbosity=2",
+    "binlog-expire-logs-seconds=86400",
+    // Keep binlogs small. A new primary scans its newest binlog for each replica that connects, at 10 ms per MiB of small
+    // transactions, which delays its first commit by 10 s at the default of 1 GiB. Crash recovery scans the file too.
+    "max-binlog-size=16M",
+    // A replica applies a group commit in parallel, with one sync. Four workers are too few: 64 clients write twice as fast
+    // as four workers apply, and a failover waits for the backlog.
+    "replica-parallel-workers=16",
+    "performance-schema-digests-size=0",
+    "performance-schema-error-size=0",
+    "performance-schema-events-statements-history-size=0",
+    "performance-schema-events-statements-history-long-size=0",
+    "performance-schema-events-stages-history-size=0",
+    "performance-schema-events-stages-history-long-size=0",
+    "performance-schema-events-waits-history-size=0",
+    "performance-schema-events-waits-history-long-size=0",
+    "performance-schema-events-transactions-history-size=0",
+    "performance-schema-events-transactions-history-long-size=0",
+    "performance-schema-accounts-size=0",
+    "performance-schema-hosts-size=0",
+    "performance-schema-users-size=0",
+    "performance-schema-max-statement-classes=0",
+    "performance-schema-max-memory-classes=0",
+    "performance-schema-max-table-instances=0",
+    "performance-schema-max-table-handles=0",
+    "performance-schema-max-file-classes=0",
+    "performance-schema-max-mutex-classes=0",
+    "performance-schema-max-rwlock-classes=0",
+    "performance-schema-max-cond-classes=0",
+    "performance-schema-max-program-instances=0",
+    "performance-schema-max-prepared-statements-instances=0",
+    "performance-schema-max-sql-text-length=0",
+    "performance-schema-max-digest-length=0",
+];
 
 /// The options on which Regent's guarantees depend.
 fn managed_args(config: &Config) -> Vec<String> {
@@ -180,60 +209,58 @@ fn managed_args(config: &Config) -> Vec<String> {
         option("admin-address", "127.0.0.1"),
         option("admin-port", &config.admin_port.to_string()),
     ];
-    let fixed = [
-        // No writes, reads or replication until the agent enables them.
-        "super-read-only=ON",
-        "offline-mode=ON",
-        "skip-replica-start=ON",
-        "mysqlx=OFF",
-        // The server must remain the supervisor's child.
-        "daemonize=OFF",
-        // Otherwise accounts whose hashes have another storage format, including Regent's, would be locked out.
-        "loose-caching-sha2-password-enforce-storage-format=OFF",
-        "secure-file-priv=NULL",
-        // `CLONE` copies tables of these engines without rows, and a restart empties MEMORY tables. ROCKSDB and TOKUDB are
-        // Percona's.
-        "disabled-storage-engines=MyISAM,MEMORY,ARCHIVE,MERGE,FEDERATED,BLACKHOLE,ROCKSDB,TOKUDB",
-        // A single GTID history, in which each transaction is durable before it becomes visible.
-        "log-bin=binlog",
-        "relay-log=relay",
-        "gtid-mode=ON",
-        "enforce-gtid-consistency=ON",
-        "log-replica-updates=ON",
-        // A server restored from an old disk must replicate its own later writes, which it would otherwise skip. GTIDs prevent
-        // loops.
-        "replicate-same-server-id=ON",
-        "binlog-format=ROW",
-        "binlog-row-image=FULL",
-        "binlog-order-commits=ON",
-        "binlog-error-action=ABORT_SERVER",
-        "sync-binlog=1",
-        "innodb-flush-log-at-trx-commit=1",
-        "innodb-doublewrite=ON",
-        // Sync each transaction before acknowledging it, so that it survives a restart. The agent can relax this at run time.
-        "sync-relay-log=1",
-        "relay-log-recovery=OFF",
-        "relay-log-purge=ON",
-        "replica-preserve-commit-order=ON",
-        // A replica that skips errors diverges silently.
-        "replica-exec-mode=STRICT",
-        "replica-skip-errors=OFF",
-        // Longer than the stalls that Regent tolerates by default, to avoid reconnects, which STOP REPLICA cannot interrupt. The
-        // agent handles a stalled connection earlier.
-        "replica-net-timeout=8",
-        "rpl-stop-replica-timeout=10",
-        "performance-schema=ON",
-        "plugin-load-add=semisync_source.so;semisync_replica.so;mysql_clone.so",
-        // Source-side semi-sync would block a replica's applier, so only a promotion enables it.
-        "rpl-semi-sync-source-enabled=OFF",
-        "rpl-semi-sync-replica-enabled=OFF",
-        "rpl-semi-sync-source-wait-point=AFTER_SYNC",
-        "rpl-semi-sync-source-wait-no-replica=ON",
-        "rpl-semi-sync-source-timeout=4294967295",
-    ];
-    args.extend(fixed.map(|arg| format!("--{arg}")));
+    args.extend(MANAGED.iter().map(|arg| format!("--{arg}")));
     args
 }
+
+pub(crate) const MANAGED: &[&str] = &[
+    // No writes, reads or replication until the agent enables them.
+    "super-read-only=ON",
+    "offline-mode=ON",
+    "skip-replica-start=ON",
+    "mysqlx=OFF",
+    // The server must remain the supervisor's child.
+    "daemonize=OFF",
+    // Otherwise accounts whose hashes have another storage format, including Regent's, would be locked out.
+    "loose-caching-sha2-password-enforce-storage-format=OFF",
+    "secure-file-priv=NULL",
+    // A single GTID history, in which each transaction is durable before it becomes visible.
+    "log-bin=binlog",
+    "relay-log=relay",
+    "gtid-mode=ON",
+    "enforce-gtid-consistency=ON",
+    "log-replica-updates=ON",
+    // A server restored from an old disk must replicate its own later writes, which it would otherwise skip. GTIDs prevent
+    // loops.
+    "replicate-same-server-id=ON",
+    "binlog-format=ROW",
+    "binlog-row-image=FULL",
+    "binlog-order-commits=ON",
+    "binlog-error-action=ABORT_SERVER",
+    "sync-binlog=1",
+    "innodb-flush-log-at-trx-commit=1",
+    "innodb-doublewrite=ON",
+    // Sync each transaction before acknowledging it, so that it survives a restart. The agent can relax this at run time.
+    "sync-relay-log=1",
+    "relay-log-recovery=OFF",
+    "relay-log-purge=ON",
+    "replica-preserve-commit-order=ON",
+    // A replica that skips errors diverges silently.
+    "replica-exec-mode=STRICT",
+    "replica-skip-errors=OFF",
+    // Longer than the stalls that Regent tolerates by default, to avoid reconnects, which STOP REPLICA cannot interrupt. The
+    // agent handles a stalled connection earlier.
+    "replica-net-timeout=8",
+    "rpl-stop-replica-timeout=10",
+    "performance-schema=ON",
+    "plugin-load-add=semisync_source.so;semisync_replica.so;mysql_clone.so",
+    // Source-side semi-sync would block a replica's applier, so only a promotion enables it.
+    "rpl-semi-sync-source-enabled=OFF",
+    "rpl-semi-sync-replica-enabled=OFF",
+    "rpl-semi-sync-source-wait-point=AFTER_SYNC",
+    "rpl-semi-sync-source-wait-no-replica=ON",
+    "rpl-semi-sync-source-timeout=4294967295",
+];
 
 #[cfg(test)]
 mod tests {
@@ -246,7 +273,8 @@ mod tests {
     fn every_option_that_regent_overrides_is_refused_as_a_user_parameter() {
         let args = arguments(&config(&[("sql_mode", "ANSI")]), Acknowledge::Disk);
         let index = args.iter().position(|arg| arg == "--sql-mode=ANSI").expect("find the user's option");
-        for arg in &args[index + 1..] {
+        // `plugin-load-add` overrides nothing.
+        for arg in args[index + 1..].iter().filter(|arg| !arg.starts_with("--plugin-load-add")) {
             let name = arg.trim_start_matches('-').split('=').next().unwrap_or_default();
             assert!(server_settings::check(EngineKind::Mysql, name).is_err(), "{name} is overridden and not refused");
         }

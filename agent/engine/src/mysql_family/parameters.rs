@@ -14,8 +14,8 @@ use regent_core::EngineKind;
 use regent_core::configuration::is_secret_parameter;
 use regent_core::server_settings::{self, variable_name};
 
-use super::clients;
 use super::session::{Call, Session, SqlError, Target, literal};
+use super::{clients, plugins};
 use crate::client_rules::ClientRules;
 use crate::live_config::LiveConfig;
 use crate::traits::{Administration, ParameterCheck, Parameters, RunningParameter};
@@ -203,6 +203,13 @@ impl Administration for Administrator {
             !(variable.set_at_runtime || variable.persisted.is_some()) || server_settings::check(self.kind, name).is_ok()
         });
         Ok(variables)
+    }
+
+    async fn libraries(&self, deadline: Duration) -> Result<BTreeMap<String, bool>, EngineError> {
+        let (call, started) = (Call::new("list the plugins", deadline), self.live.started());
+        let loaded = plugins::loaded(self.kind, &mut self.target.connect(&call).await?, &call).await?;
+        let configured = plugins::configured(started.server_settings.iter().map(|(name, value)| (name, value)));
+        Ok(loaded.union(&configured).map(|name| (name.clone(), loaded.contains(name))).collect())
     }
 
     async fn applier_functions(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {

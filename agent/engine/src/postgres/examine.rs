@@ -4,11 +4,13 @@ mod facts;
 mod inherited;
 pub(super) mod source;
 
-use regent_core::{EngineKind, Position};
+use regent_core::Position;
 
 use self::facts::Facts;
+use super::managed;
+use super::settings::DEFAULTS;
 use crate::error::EngineError;
-use crate::examine::{Finding, PreflightReport, ServerPosition, SocketLogin, SourceProfile, is_managed};
+use crate::examine::{Finding, PreflightReport, ServerPosition, SocketLogin, SourceProfile};
 
 /// The largest supported WAL segment size. Larger ones would require raising `min_wal_size` on every member.
 const LARGEST_SEGMENT: u64 = 32 << 20;
@@ -34,11 +36,19 @@ fn build_report(facts: &Facts) -> PreflightReport {
         settings,
         files,
         rules: (!facts.custom_rules.is_empty()).then(|| facts.auth_files.clone()),
-        taken: facts.settings.iter().filter(|(name, _)| is_managed(EngineKind::Postgres, name)).cloned().collect(),
+        taken: facts.settings.iter().filter(|(name, _)| inherited::is_left_behind(name)).cloned().collect(),
         ..SourceProfile::default()
     };
     let summary = format!("{} databases, {} roles", facts.databases.len(), facts.role_count);
-    PreflightReport { findings: collect_findings(facts), holds: summary, heritage: inherited }
+    let findings = collect_findings(facts).into_iter().chain([changed_defaults(facts)]).collect();
+    PreflightReport { findings, holds: summary, heritage: inherited }
+}
+
+fn changed_defaults(facts: &Facts) -> Finding {
+    let is_unset = |line: &&str| !facts.settings.iter().any(|(name, _)| line.starts_with(&format!("{name} ")));
+    let defaults = DEFAULTS.iter().copied().filter(is_unset).map(str::to_owned);
+    let values = Vec::from_iter(defaults.chain(managed::noticeable())).join(", ");
+    Finding::warning(format!("Regent sets these values: {values}"), "docs/reference/differences.md gives the reasons")
 }
 
 fn collect_findings(facts: &Facts) -> Vec<Finding> {

@@ -67,6 +67,15 @@ const VERSIONED_PARAMETERS: &[(u32, u32, &str, &str)] = &[
     (17, u32::MAX, "allow_alter_system", "on"),
 ];
 
+/// The values that are not PostgreSQL's defaults, and whose effect an application or an operator can notice.
+pub(super) fn noticeable() -> impl Iterator<Item = String> {
+    let fixed =
+        FIXED_PARAMETERS.iter().filter(|(name, _)| ["lc_messages", "restart_after_crash", "wal_log_hints"].contains(name));
+    fixed
+        .map(|(name, value)| format!("{name} = {value}"))
+        .chain([format!("superuser_reserved_connections = {RESERVED_CONNECTIONS}")])
+}
+
 /// All forced parameters for the server's `major` version, which is 0 if unknown.
 pub(super) fn settings(config: &Config, listen: &str, major: u32) -> Vec<(&'static str, String)> {
     let path = |path: &Path| path.display().to_string();

@@ -15,7 +15,7 @@ use async_trait::async_trait;
 pub(super) use files::{AUTO_FILE, PARAMETERS_FILE, make_reloadable, secret_parameters};
 use regent_core::{EngineKind, server_settings};
 
-use super::session::{Call, Row};
+use super::session::{Call, Row, literal};
 use super::{Postgres, settings};
 use crate::client_rules::{ClientRules, RulesSource};
 use crate::server_check::SQL_TIMEOUT;
@@ -38,6 +38,7 @@ const RUNNING_SQL: &str = "\
                 WHEN name IS NULL THEN current_setting(key, true) \
                 WHEN (pg_stat_file('postgresql.auto.conf', true)).modification <= pg_conf_load_time() THEN desired END AS value \
     FROM pg_settings FULL JOIN files ON key = lower(name)";
+const LIBC_LOCALES: &str = "SELECT DISTINCT unnest(ARRAY[datcollate, datctype]) AS locale FROM pg_database LIMIT 64";
 
 const UNLOGGED_SQL: &str = "SELECT current_database() || '.' || oid::regclass AS name FROM pg_class \
     WHERE CASE WHEN relkind = 'r' AND relpersistence = 'u' THEN pg_relation_size(oid) > 0 END LIMIT 10";
@@ -128,6 +129,19 @@ impl Administration for Postgres {
 
     fn forget_standby_minimums(&self) {
         self.state().min_settings.clear();
+    }
+
+    /// The server checks a locale only when a client connects to its database.
+    async fn libraries(&self, deadline: Duration) -> Result<BTreeMap<String, bool>, EngineError> {
+        let mut session = self.status.target().connect(Call::new("list the locales", deadline)).await?;
+        let mut locales = BTreeMap::new();
+        for row in session.rows(LIBC_LOCALES).await? {
+            let found = session.run(&format!("SELECT set_config('lc_time', {}, true)", literal(row.text("locale")))).await;
+            let is_missing = found.as_ref().is_err_and(|error| error.sqlstate() == Some("22023"));
+            found.or_else(|error| if is_missing { Ok(()) } else { Err(error) })?;
+            locales.insert(format!("the locale {}", row.text("locale")), !is_missing);
+        }
+        Ok(locales)
     }
 
     async fn unlogged_tables(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {

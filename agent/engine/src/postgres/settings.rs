@@ -99,7 +99,7 @@ pub(super) fn main_file(config: &Config) -> std::path::PathBuf {
 }
 
 /// Defaults that users may override in `postgresql.conf` or in the server settings.
-const DEFAULTS: &[&str] = &[
+pub(super) const DEFAULTS: &[&str] = &[
     "max_connections = 100",
     // Absolute sizes, so that they do not shrink with the segment size.
     "min_wal_size = 80MB",

@@ -67,6 +67,12 @@ pub trait Administration: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// What the server has that neither replicates nor is a parameter's value: plugins, components and locales. Each has whether
+    /// it is there. It is not if the server was started with it, but could not load it.
+    async fn libraries(&self, _deadline: Duration) -> Result<BTreeMap<String, bool>, EngineError> {
+        Ok(BTreeMap::new())
+    }
+
     /// Some of the users' functions that a replica's applier would call with all privileges.
     async fn applier_functions(&self, _deadline: Duration) -> Result<Vec<String>, EngineError> {
         Ok(Vec::new())

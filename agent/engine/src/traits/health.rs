@@ -20,7 +20,7 @@ pub trait Health: Send + Sync {
 
     /// Checks for latent problems that need an administrator.
     ///
-    /// PostgreSQL: [`crate::Fault::Collation`]. MariaDB: [`crate::Fault::CrashUnsafe`], [`crate::Fault::SystemTables`], and
+    /// PostgreSQL: [`crate::Fault::Collation`]. MySQL and MariaDB: [`crate::Fault::CrashUnsafe`]. MariaDB: [`crate::Fault::SystemTables`], and
     /// [`crate::Fault::Diverged`] if a newer server has changed the data.
     ///
     /// # Errors

@@ -157,6 +157,11 @@ fn default_cache_mb() -> u64 {
 }
 
 impl Database {
+    #[must_use]
+    pub fn initdb_args(&self) -> &str {
+        &self.initdb_args
+    }
+
     /// The source of the user's client authentication rules.
     pub fn rules_source(&self) -> Result<Option<RulesSource>, String> {
         let source = |name: &str, text: &Option<String>, file: &Option<PathBuf>| match (text, file) {

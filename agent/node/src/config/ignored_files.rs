@@ -10,6 +10,9 @@ use regent_sys::fs;
 use super::Config;
 pub use crate::compat::config_ignored_files::*;
 
+/// `regent init` writes this file, so that the server that MySQL's package starts during an upgrade leaves the port alone.
+pub const DISPLACED_SERVER_OPTIONS: &str = "/etc/mysql/mysql.conf.d/zz-regent.cnf";
+
 /// Where distribution packages put the server's configuration files. `*` matches any prefix of a name.
 const MYSQL_PATTERNS: [&str; 6] = [
     "etc/my.cnf",

@@ -41,9 +41,8 @@ pub(super) fn report(engine: EngineKind, version: u64, members: &[MemberStatus])
             }
         }
     }
-    drift.extend(
-        differences(&table, &compared).map(|message| json!({ "kind": Kind::MembersDiffer, "member": null, "message": message })),
-    );
+    let between = differences(&table, &compared).chain(library_differences(members));
+    drift.extend(between.map(|message| json!({ "kind": Kind::MembersDiffer, "member": null, "message": message })));
     json!({ "version": version, "members": compared, "parameters": table, "drift": drift })
 }
 
@@ -60,6 +59,8 @@ fn of_member(engine: EngineKind, version: u64, status: &Status, witness: bool) -
     ];
     let mut found: Vec<_> =
         flags.into_iter().filter(|(applies, ..)| *applies).map(|(_, kind, text)| (kind, text.to_owned())).collect();
+    let missing = status.libraries.iter().flatten().filter(|(_, is_loaded)| !**is_loaded);
+    found.extend(missing.map(|(name, _)| (Kind::NotApplied, format!("its server cannot load {name}: install it on that host"))));
     let statement = if engine == EngineKind::Postgres { "ALTER SYSTEM" } else { "SET PERSIST" };
     for (name, parameter) in status.parameters.iter().flatten() {
         if let Some(value) = &parameter.persisted {
@@ -96,6 +97,19 @@ fn differences<'a>(table: &'a Table<'_>, members: &'a [&str]) -> impl Iterator<I
             members.iter().map(|member| format!("{} on {member}", desired(member).unwrap_or("the default"))).collect();
         (values.len() > 1 && !are_paths).then(|| format!("{name} differs: {}", each.join(", ")))
     })
+}
+
+/// A member that waits for a restart is reported as such.
+fn library_differences(members: &[MemberStatus]) -> Vec<String> {
+    let libraries =
+        |status: &Result<Status, String>| status.as_ref().ok().filter(|own| own.pending.is_empty())?.libraries.clone();
+    let known: Vec<_> = members.iter().filter_map(|member| Some((member.name.as_str(), libraries(&member.status)?))).collect();
+    let names: BTreeSet<&String> = known.iter().flat_map(|(_, libraries)| libraries.keys()).collect();
+    let describe = |name: &String| {
+        let lacking: Vec<&str> = known.iter().filter(|(_, own)| !own.contains_key(name)).map(|(member, _)| *member).collect();
+        (!lacking.is_empty()).then(|| format!("{name} is loaded elsewhere, but not on {}", lacking.join(", ")))
+    };
+    names.into_iter().filter_map(describe).collect()
 }
 
 #[cfg(test)]

@@ -55,6 +55,8 @@ pub(super) struct Status {
     pub(super) cdc_pending: bool,
     /// `None` if they were not requested, or the server did not answer.
     pub(super) parameters: Option<BTreeMap<String, Parameter>>,
+    /// See [`regent_engine::traits::Administration::libraries`]. `None` like `parameters`, and from an older agent.
+    pub(super) libraries: Option<BTreeMap<String, bool>>,
 }
 
 /// A parameter that someone has set.
@@ -147,6 +149,9 @@ pub(super) async fn own(shared: &Shared, version: u64, with_parameters: bool) ->
         if let Ok(running) = parameters::read_running(shared).await {
             status.lowers_standby_limit = running.values().any(|parameter| parameter.lowers_standby_limit);
             status.parameters = Some(describe_parameters(operations, &running));
+        }
+        if let Some(server) = operations.administration().filter(|_| status.parameters.is_some()) {
+            status.libraries = server.libraries(STATUS_TIMEOUT).await.ok();
         }
         status.cdc_pending = shared.cdc.needs_restart(&shared.state());
         add_outdated(shared, &mut status).await;

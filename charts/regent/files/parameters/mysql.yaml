@@ -132,7 +132,9 @@ ordinary: >-
 # The values that grant nothing. Removing a parameter counts as the empty value.
 limited:
   activate_all_roles_on_login: '(?i)(off|0|false)?'
+  components: '((file://)?component_(connection_control|validate_password)[;, ]*)+'
   init_connect: '(?i)(SET NAMES [a-z0-9]+( COLLATE [a-z0-9_]+)?)?'
+  plugin_load_add: '(([a-z0-9_]+=)?(connection_control|validate_password)([.]so)?;?)+'
   require_secure_transport: '(?i)(on|1|true)'
   table_encryption_privilege_check: '(?i)(on|1|true)'
 
@@ -154,7 +156,7 @@ restricted: >-
   log_slave_updates log_tc mandatory_roles master_info_file max_binlog_dump_events mecab_rc_file mock
   mysql_native_password_proxy_users mysqlbackup.* mysqlx* ndb* no_dd_upgrade null_audit* offline_mode partial_revokes
   performance_schema persist_only_admin_x509_subject persist_sensitive_variables_in_plaintext persisted_globals_load pid_file
-  plugin_dir plugin_load plugin_load_add port protocol_compression_algorithms read_only relay_log relay_log_index
+  plugin_dir plugin_load port protocol_compression_algorithms read_only relay_log relay_log_index
   relay_log_info_file relay_log_purge relay_log_recovery replica_exec_mode replica_load_tmpdir replica_net_timeout
   replica_preserve_commit_order replica_skip_errors replicate_* report_host report_password report_port report_user rewrite*
   rpl_semi_sync* rpl_stop_replica_timeout rpl_stop_slave_timeout safe_user_create secure_file_priv server_id

@@ -31,18 +31,24 @@ pub(super) fn changed_options(config: &Config) -> Vec<String> {
 pub(super) fn read_options(config: &Config) -> Option<String> {
     let argv = old_server_command(config).ok().filter(|_| config.engine != EngineKind::Postgres)?;
     let (binary, args) = argv.split_first()?;
+    print_defaults(Command::new(binary), args)
+}
+
+pub(super) fn print_defaults(mut server: Command, arguments: &[impl AsRef<str>]) -> Option<String> {
     // `--print-defaults` must precede all arguments except the `--defaults*` options.
-    let files = args.iter().take_while(|word| word.starts_with("--defaults"));
-    let output = Command::new(binary).args(files).arg("--print-defaults").output().ok()?;
+    let files = arguments.iter().map(AsRef::as_ref).take_while(|word| word.starts_with("--defaults") || *word == "--no-defaults");
+    let output = server.args(files).arg("--print-defaults").output().ok()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     output.status.success().then(|| text.lines().skip(1).collect::<Vec<_>>().join(" "))
 }
 
+/// The options in the output of `--print-defaults`, without their dashes.
+pub(super) fn split_options(text: &str) -> impl Iterator<Item = String> {
+    text.trim().split(" --").map(|word| word.trim().trim_start_matches("--").to_owned()).filter(|word| !word.is_empty())
+}
+
 fn added_options(before: &str, current: &str) -> Vec<String> {
-    let options = |text: &str| -> BTreeSet<String> {
-        let words = text.trim().split(" --").map(|word| word.trim().trim_start_matches("--").to_owned());
-        words.filter(|word| !word.is_empty()).collect()
-    };
+    let options = |text: &str| -> BTreeSet<String> { split_options(text).collect() };
     options(current).difference(&options(before)).map(|option| redact(option)).collect()
 }
 

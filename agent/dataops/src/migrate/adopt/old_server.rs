@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
@@ -11,13 +12,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use regent_core::EngineKind;
-use regent_engine::examine::examine;
+use regent_engine::examine::examine_with_options;
 use regent_engine::{Finding, PreflightReport, Secret, SocketLogin};
 use regent_node::config::read_user_password;
 use regent_sys::fs::{self, OpenOptions};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Gid, OFlags, Uid};
 use rustix::process::{Pid, PidfdFlags, Signal};
+
+use super::mounted_config;
 
 const SERVER_BINARIES: [&str; 4] = ["mysqld", "mariadbd", "postgres", "postmaster"];
 /// A clean shutdown may have to flush everything in memory.
@@ -46,10 +49,9 @@ pub(super) fn find(dir: &Path) -> Option<OldServer> {
     Some(OldServer { pid, unit: systemd_unit(pid), owner: (owner.uid(), owner.gid()), sockets: listening_sockets(pid) })
 }
 
-/// `action` is `enable` or `disable`. It also starts or stops the unit.
-pub(super) fn switch_unit(action: &str, unit: &str) -> anyhow::Result<()> {
-    let output = Command::new("systemctl").args([action, "--now", unit]).output().context("cannot run systemctl")?;
-    ensure!(output.status.success(), "systemctl {action} --now {unit}: {}", String::from_utf8_lossy(&output.stderr).trim());
+pub(super) fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
+    let output = Command::new("systemctl").args(arguments).output().context("cannot run systemctl")?;
+    ensure!(output.status.success(), "systemctl {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
     Ok(())
 }
 
@@ -77,14 +79,36 @@ impl OldServer {
         };
         // PostgreSQL's superuser uses peer authentication, so connect as the server's operating system user.
         let as_owner = (is_postgres && login.is_none() && rustix::process::geteuid().is_root()).then_some(self.owner);
+        let options = if is_postgres { Ok(Vec::new()) } else { self.options() };
+        let unread = options.as_ref().err().map(|error| {
+            Finding::warning(format!("its option files were not read ({error:#})"), "compare them with the migrated parameters")
+        });
         let worker = thread::Builder::new().name("ask".to_owned()).spawn(move || {
             as_owner.map_or(Ok(()), become_user)?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            Ok(runtime.block_on(examine(kind, &access))?)
+            anyhow::Ok(runtime.block_on(examine_with_options(kind, &access, &options.unwrap_or_default()))?)
         })?;
-        let result = worker.join().map_err(|_| anyhow!("cannot query the old server"))?;
+        let mut report = worker.join().map_err(|_| anyhow!("cannot query the old server"))??;
         drop(fd);
-        result
+        report.findings.extend(unread);
+        Ok(report)
+    }
+
+    /// The options in its files and on its command line. Its binary runs as its own user, who may have chosen that binary.
+    fn options(&self) -> anyhow::Result<Vec<String>> {
+        let root = device_and_inode(&proc_path(self.pid, "root"));
+        ensure!(root == device_and_inode(Path::new("/")), "it runs in a container or a chroot");
+        let command_line = fs::read_to_string(proc_path(self.pid, "cmdline"))?;
+        let arguments: Vec<&str> = command_line.split('\0').skip(1).collect();
+        let binary = fs::read_link(proc_path(self.pid, "exe"))?;
+        let mut command = Command::new("timeout");
+        command.args(["30", binary.to_string_lossy().trim_end_matches(" (deleted)")]);
+        if rustix::process::geteuid().is_root() {
+            command.uid(self.owner.0).gid(self.owner.1);
+        }
+        let printed = mounted_config::print_defaults(command, &arguments).context("--print-defaults has failed")?;
+        let given = arguments.iter().filter_map(|argument| argument.strip_prefix("--")).map(str::to_owned);
+        Ok(mounted_config::split_options(&printed).chain(given).collect())
     }
 
     /// Opens `dir` in the server's own root or mount namespace. The returned path works for any user ID of this process.
@@ -125,7 +149,7 @@ impl OldServer {
         let pid = Pid::from_raw(self.pid).context("no process")?;
         let handle = rustix::process::pidfd_open(pid, PidfdFlags::empty()).context("the old server has just exited")?;
         match unit {
-            Some(unit) => switch_unit("disable", unit)?,
+            Some(unit) => systemctl(&["disable", "--now", unit])?,
             None => {
                 // Use SIGINT (fast shutdown) for PostgreSQL. After SIGTERM it would wait for its clients to disconnect.
                 let signal = if kind == EngineKind::Postgres { Signal::INT } else { Signal::TERM };

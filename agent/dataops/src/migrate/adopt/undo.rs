@@ -12,6 +12,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use regent_core::member::Record;
 use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
+use regent_node::config::ignored_files::DISPLACED_SERVER_OPTIONS;
 use regent_node::server::temporary::TemporaryServer;
 use regent_node::state::record::RecordFile;
 use regent_sys::fs;
@@ -20,6 +21,7 @@ use tokio::time::timeout;
 
 use super::AdoptArgs;
 use super::journal::{Journal, Step};
+use super::old_server::systemctl;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -60,7 +62,7 @@ pub(super) async fn run(args: &AdoptArgs, config: Config, me: MemberId, mut jour
 pub(super) async fn restart_old_server(config: Config, me: MemberId, unit: &str) -> anyhow::Result<()> {
     let mut journal = Journal::read(&config.directory)?.context("the adoption's record is gone")?;
     put_back(config, me, &mut journal, false).await?;
-    super::old_server::switch_unit("enable", unit)
+    systemctl(&["enable", "--now", unit])
 }
 
 /// Returns whether the cluster has served, and where the agent's state is saved.
@@ -99,6 +101,11 @@ async fn put_back(
         for file in database.server_settings_file.as_deref().into_iter().chain(rules) {
             remove(file)?;
         }
+    }
+    if let Some(unit) = journal.unit.as_ref().filter(|unit| Path::new("/etc/systemd/system").join(unit).is_symlink()) {
+        // `regent init` has kept the unit from taking the port.
+        remove(Path::new(DISPLACED_SERVER_OPTIONS))?;
+        systemctl(&["unmask", unit])?;
     }
     let aside = set_aside_state(&config.directory)?;
     Journal::remove(&config.directory)?;

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use regent_core::EngineKind;
 use regent_core::server_settings::{is_applied, only_sets_session};
 
 use super::{Administrator, expression, set_global, variable};
 use crate::mysql_family::external_files::relocates_data;
+use crate::mysql_family::plugins;
 use crate::mysql_family::session::{Call, Session};
 use crate::traits::{ParameterCheck, Parameters, RunningParameter};
 use crate::{EngineError, Host, server_check, verify};
@@ -39,17 +41,23 @@ impl Administrator {
     ) -> Result<ParameterCheck, EngineError> {
         let call = Call::new(server_check::ACTION, server_check::SQL_TIMEOUT);
         let mut session = self.target.connect(&call).await.ok();
-        let (mut running, mut plugins) = (BTreeMap::new(), Vec::from(COMMON_PLUGINS.map(str::to_owned)));
+        let (mut running, mut loaded) = (BTreeMap::new(), BTreeSet::new());
+        let mut plugins = Vec::from(COMMON_PLUGINS.map(str::to_owned));
         if let Some(session) = &mut session {
-            running = self.variables(session, &call).await?;
+            (running, loaded) = (self.variables(session, &call).await?, plugins::loaded(self.kind, session, &call).await?);
             plugins.extend(session.rows(&call, LOADED_PLUGINS).await?.iter().map(|row| row.first().to_owned()));
         }
         let mut options = Vec::new();
         for (name, value) in parameters.iter().filter(|(name, value)| is_applied(self.kind, name, value) && !relocates_data(name))
         {
             let is_plugin = name.contains('.') || plugins.iter().any(|plugin| name.starts_with(plugin));
-            let is_loose = is_plugin && (running.is_empty() || running.contains_key(name));
-            options.push(format!("--{}{name}={}", if is_loose { "loose-" } else { "" }, server_check::argument(name, value)));
+            let is_provided = self.kind == EngineKind::Mysql && plugins::provides(parameters.iter(), name);
+            // The variables of a library that waits for a restart cannot be checked yet.
+            let is_pending = is_provided && !plugins::configured(parameters.iter()).is_subset(&loaded);
+            let is_loose = is_pending || (is_plugin || is_provided) && (running.is_empty() || running.contains_key(name));
+            let prefix = if is_loose || self.is_components(name) { "loose-" } else { "" };
+            let values = plugins::split_values(name, server_check::argument(name, value));
+            options.extend(values.into_iter().map(|value| format!("--{prefix}{name}={value}")));
         }
         let output = server_check::run(host, self.kind, options.into_iter(), Vec::new()).await?;
         let mut check = parse(&output, changed);
@@ -63,6 +71,20 @@ impl Administrator {
             }
         }
         Ok(check)
+    }
+
+    fn is_components(&self, option: &str) -> bool {
+        self.kind == EngineKind::Mysql && variable(option) == plugins::COMPONENTS
+    }
+
+    /// The next start uninstalls what `list` omits. That must not come as a surprise for a component that was never listed.
+    async fn unlisted_components(&self, session: &mut Session, list: &str) -> Result<Option<String>, EngineError> {
+        let (call, started) = (Call::new(server_check::ACTION, server_check::SQL_TIMEOUT), self.live.started());
+        let mut known = plugins::configured(started.server_settings.iter().map(|(name, value)| (name, value)));
+        known.extend(plugins::libraries(list));
+        let unlisted =
+            Vec::from_iter(plugins::installed_components(session, &call).await?.difference(&known).cloned()).join(", ");
+        Ok((!unlisted.is_empty()).then(|| format!("components: {unlisted} would be uninstalled: add it to the list")))
     }
 
     /// Returns the error of SQL that would end every new session, including those of replicas.
@@ -89,7 +111,9 @@ impl Administrator {
         check: &mut ParameterCheck,
     ) -> Result<(), EngineError> {
         let name = variable(option);
-        if !running.contains_key(&name) {
+        if let Some(list) = value.filter(|_| self.is_components(option)) {
+            check.errors.extend(self.unlisted_components(session, list).await?);
+        } else if !running.contains_key(&name) {
             // MariaDB accepts a truncated name, which is more likely a typo.
             let full = running.keys().find(|full| full.strip_prefix(&name).is_some_and(|rest| !rest.starts_with('_')));
             check.errors.extend(value.and(full).map(|full| format!("'{option}' is incomplete: write '{full}'")));

@@ -32,6 +32,10 @@ const DROPPED_PARAMETERS: [&str; 8] = [
     "stats_temp_directory",
 ];
 
+pub(super) fn is_left_behind(name: &str) -> bool {
+    is_managed(EngineKind::Postgres, name) || DROPPED_PARAMETERS.contains(&name)
+}
+
 /// Returns the parameters for `server_settings`, and the new `postgresql.conf`.
 pub(super) fn settings(facts: &Facts) -> (BTreeMap<String, String>, FileContent) {
     // The last value of a name wins.
@@ -39,7 +43,7 @@ pub(super) fn settings(facts: &Facts) -> (BTreeMap<String, String>, FileContent)
     let (mut args, mut lines) =
         (BTreeMap::new(), vec!["# People's settings, as the server had them when it was adopted.".to_owned()]);
     for (name, value) in all {
-        if is_managed(EngineKind::Postgres, name) || DROPPED_PARAMETERS.contains(&name) {
+        if is_left_behind(name) {
             continue;
         }
         if COMMAND_LINE_PARAMETERS.contains(&name) {
