@@ -90,7 +90,7 @@ def start_application(page):
     """Returns the PID of its process, which a unique argument identifies."""
     seconds = f"86400.{time.time_ns()}"
     idle = f"'{server_image()}', command: [sleep, '{seconds}']"
-    page.paste("As a sidecar", values={"REGISTRY/orders": idle, "REGISTRY/regent:0.15.0": "regent:dev"})
+    page.paste("As a sidecar", values={"REGISTRY/orders": idle, "REGISTRY/regent:0.16.0": "regent:dev"})
     return int(run("pgrep", "--full", f"sleep {seconds}$"))
 
 

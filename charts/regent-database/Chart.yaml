@@ -2,8 +2,8 @@ apiVersion: v2
 name: regent-database
 description: Example of a MySQL, MariaDB or PostgreSQL StatefulSet with Regent injected. Needs the chart regent.
 type: application
-version: 0.15.0
-appVersion: 0.15.0
+version: 0.16.0
+appVersion: 0.16.0
 kubeVersion: ">=1.30.0-0"
 keywords: [mysql, mariadb, postgresql, high-availability, failover]
 annotations:

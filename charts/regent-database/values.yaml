@@ -145,4 +145,4 @@ networkPolicy:
 
 test:
   # -- Image of Regent, for `helm test`.
-  image: regent:0.15.0
+  image: regent:0.16.0

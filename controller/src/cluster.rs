@@ -14,6 +14,7 @@ pub mod api;
 pub mod blueprint;
 mod cleanup;
 mod grace_periods;
+pub(crate) mod inherited;
 pub mod janitor;
 mod lost_secret;
 pub mod members;

@@ -105,6 +105,14 @@ spec:
         authorizer.group('').resource('secrets').namespace(request.namespace).check('get').allowed()
       message: a promotion stops the writes of the other site, so it requires permission to get secrets in this namespace
       reason: Forbidden
+    # Labels let a pod through network policies. Annotations bind a ServiceAccount to a cloud role, and publish a Service or a Secret.
+    {{- range $resource, $verb := dict "pods" "create" "serviceaccounts" "update" "services" "update" "secrets" "update" }}
+    - expression: >-
+        (oldObject == null ? !has(object.spec.inheritedMetadata) : object.spec.?inheritedMetadata == oldObject.spec.?inheritedMetadata) ||
+        authorizer.group('').resource('{{ $resource }}').namespace(request.namespace).check('{{ $verb }}').allowed()
+      message: changing inheritedMetadata requires permission to {{ $verb }} {{ $resource }} in this namespace
+      reason: Forbidden
+    {{- end }}
     # The CRD makes both spellings immutable, so only creation is checked.
     - expression: "oldObject != null || !(has(object.spec.initScripts) || has(object.spec.firstSchema)) || variables.free"
       message: initScripts (or firstSchema) runs programs in the database's pods, so it requires permission to create pods in this namespace

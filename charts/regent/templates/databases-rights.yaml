@@ -38,15 +38,16 @@ spec:
         object.?data.orValue({}).all(key, key in ['application', 'admin', 'replication'] || (key == 'proxy-token' && !(key in oldObject.?data.orValue({}))) ||
         (has(oldObject.data) && key in oldObject.data && object.data[key] == oldObject.data[key])) &&
         oldObject.?data.orValue({}).all(key, has(object.data) && key in object.data)
-    # Of its spec Kubernetes itself lets nothing else change. One annotation says what it holds.
+    # Kubernetes lets only the size of its spec change. Labels and annotations may too, except those that select or bind a volume.
     - name: size
       expression: >-
-        variables.kind == 'persistentvolumeclaims' && variables.marks && has(object.metadata.labels) &&
-        'regent.dev/cluster' in object.metadata.labels && [[object, oldObject], [oldObject, object]].all(pair,
-        pair[0].metadata.?annotations.orValue({}).all(key, key == 'regent.dev/data' ||
-        (!(key in oldObject.metadata.?annotations.orValue({})) &&
-        key in ['argocd.argoproj.io/sync-options', 'argocd.argoproj.io/compare-options', 'kustomize.toolkit.fluxcd.io/prune']) ||
-        pair[1].metadata.?annotations[?key] == pair[0].metadata.?annotations[?key]))
+        variables.kind == 'persistentvolumeclaims' && oldObject != null && 'regent.dev/cluster' in object.metadata.?labels.orValue({}) &&
+        object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences && object.metadata.?finalizers == oldObject.metadata.?finalizers &&
+        [[object.metadata.labels, oldObject.metadata.?labels.orValue({})],
+        [object.metadata.?annotations.orValue({}), oldObject.metadata.?annotations.orValue({})]].all(pair, pair.all(side, side.all(key,
+        pair[0][?key] == pair[1][?key] || key in ['regent.dev/data', 'app.kubernetes.io/part-of', 'app.kubernetes.io/version'] ||
+        !key.matches('^([^/]*[.])?(k8s[.]io|kubernetes[.]io|regent[.]dev)/') && !(key in pair[1] &&
+        key in ['argocd.argoproj.io/sync-options', 'argocd.argoproj.io/compare-options', 'kustomize.toolkit.fluxcd.io/prune']))))
     # The first member of a database that begins with a snapshot.
     - name: begins
       expression: >-

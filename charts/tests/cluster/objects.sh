@@ -221,6 +221,7 @@ kubectl patch crd databases.regent.dev --type json -p "[{\"op\":\"add\",$newer,\
 eventually not asks regent-edit '"proxy":{"newer":"x"}' >/dev/null || true
 refused "nor a field that precedes its policy" "does not know" asks regent-edit '"proxy":{"newer":"x"}'
 kubectl patch crd databases.regent.dev --type json -p "[{\"op\":\"remove\",$newer}]" >/dev/null
+refused "an editor may not label the objects" "inheritedMetadata requires" asks regent-edit '"inheritedMetadata":{"labels":{"a":"b"}}'
 refused "an editor may not choose the image" "another image" asks regent-edit '"image":"example.org/any"'
 refused "nor that of the proxy" "proxy.image requires" asks regent-edit '"proxy":{"image":"example.org/any:1"}'
 allowed "an administrator chooses it" asks admin '"proxy":{"image":"example.org/any:1"}'

@@ -11,7 +11,7 @@ metadata:
     app.kubernetes.io/component: database
     app.kubernetes.io/part-of: shop
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-database-0.15.0
+    helm.sh/chart: regent-database-0.16.0
 spec:
   podSelector:
     matchLabels:
@@ -48,7 +48,7 @@ metadata:
     app.kubernetes.io/component: database
     app.kubernetes.io/part-of: shop
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-database-0.15.0
+    helm.sh/chart: regent-database-0.16.0
 automountServiceAccountToken: false
 ---
 # Source: regent-database/templates/statefulset.yaml
@@ -65,7 +65,7 @@ metadata:
     app.kubernetes.io/component: database
     app.kubernetes.io/part-of: shop
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-database-0.15.0
+    helm.sh/chart: regent-database-0.16.0
 spec:
   replicas: 3
   # Made by the controller: headless, and it names pods that are not ready yet.
@@ -175,6 +175,6 @@ spec:
   securityContext: { runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, seccompProfile: { type: RuntimeDefault } }
   containers:
     - name: list
-      image: regent:0.15.0
+      image: regent:0.16.0
       command: [/regentctl, --address, "shop-peers.shop.svc:8008", list, --serving]
       securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }

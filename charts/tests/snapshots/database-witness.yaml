@@ -12,7 +12,7 @@ metadata:
     app.kubernetes.io/component: database
     app.kubernetes.io/part-of: shop
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-database-0.15.0
+    helm.sh/chart: regent-database-0.16.0
 spec:
   replicas: 1
   serviceName: shop-peers

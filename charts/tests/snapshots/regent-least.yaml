@@ -9,10 +9,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
     regent.dev/metrics: controller
 spec:
   # Each controller is scraped by itself.
@@ -34,10 +34,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   replicas: 2
   revisionHistoryLimit: 3
@@ -55,10 +55,10 @@ spec:
         app.kubernetes.io/name: regent
         app.kubernetes.io/instance: regent
         app.kubernetes.io/component: controller
-        app.kubernetes.io/version: "0.15.0"
+        app.kubernetes.io/version: "0.16.0"
         app.kubernetes.io/part-of: regent
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: regent-0.15.0
+        helm.sh/chart: regent-0.16.0
     spec:
       serviceAccountName: mine
       automountServiceAccountToken: true
@@ -72,13 +72,13 @@ spec:
           type: RuntimeDefault
       containers:
         - name: controller
-          image: regent:0.15.0
+          image: regent:0.16.0
           imagePullPolicy: IfNotPresent
           command: [/regent-controller]
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
-            - { name: REGENT_IMAGE, value: "regent:0.15.0" }
+            - { name: REGENT_IMAGE, value: "regent:0.16.0" }
             - { name: REGENT_IMAGE_PULL_POLICY, value: "IfNotPresent" }
             - { name: REGENT_AGENT_RESOURCES, value: "{\"limits\":{\"cpu\":\"1\",\"memory\":\"256Mi\"},\"requests\":{\"cpu\":\"200m\",\"memory\":\"64Mi\"}}" }
             - { name: REGENT_SLICE_PORT, value: "database" }
@@ -122,10 +122,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: test
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -143,7 +143,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: ready
-      image: regent:0.15.0
+      image: regent:0.16.0
       imagePullPolicy: IfNotPresent
       command:
         - /regent-controller

@@ -9,10 +9,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   podSelector:
     matchLabels:
@@ -37,10 +37,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -60,10 +60,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 automountServiceAccountToken: false
 ---
 # Source: regent/templates/rbac.yaml
@@ -75,10 +75,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 rules:
 # Watches its databases, and labels their pods with their role.
 - apiGroups: [""]
@@ -125,10 +125,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 rules:
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations]
@@ -145,10 +145,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 rules:
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
@@ -164,10 +164,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-databases }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -181,10 +181,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-webhook }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -198,10 +198,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-policies }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -217,10 +217,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -245,10 +245,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: regent }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -263,10 +263,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   selector:
     app.kubernetes.io/name: regent
@@ -285,10 +285,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
     regent.dev/metrics: controller
 spec:
   # Each controller is scraped by itself.
@@ -310,10 +310,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   replicas: 2
   revisionHistoryLimit: 3
@@ -331,10 +331,10 @@ spec:
         app.kubernetes.io/name: regent
         app.kubernetes.io/instance: regent
         app.kubernetes.io/component: controller
-        app.kubernetes.io/version: "0.15.0"
+        app.kubernetes.io/version: "0.16.0"
         app.kubernetes.io/part-of: regent
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: regent-0.15.0
+        helm.sh/chart: regent-0.16.0
     spec:
       serviceAccountName: regent
       automountServiceAccountToken: true
@@ -348,13 +348,13 @@ spec:
           type: RuntimeDefault
       containers:
         - name: controller
-          image: regent:0.15.0
+          image: regent:0.16.0
           imagePullPolicy: IfNotPresent
           command: [/regent-controller]
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
-            - { name: REGENT_IMAGE, value: "regent:0.15.0" }
+            - { name: REGENT_IMAGE, value: "regent:0.16.0" }
             - { name: REGENT_IMAGE_PULL_POLICY, value: "IfNotPresent" }
             - { name: REGENT_AGENT_RESOURCES, value: "{\"limits\":{\"cpu\":\"1\",\"memory\":\"256Mi\"},\"requests\":{\"cpu\":\"200m\",\"memory\":\"64Mi\"}}" }
             - { name: REGENT_SLICE_PORT, value: "database" }
@@ -416,10 +416,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
   annotations:
     # AKS writes the namespaces of every webhook anew, and helm would find them changed by somebody else.
     admissions.enforcer/disabled: "true"
@@ -523,10 +523,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -596,10 +596,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -669,10 +669,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -750,10 +750,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -790,10 +790,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   # It looks at everybody's pods: a fault of it must keep nobody from theirs.
   failurePolicy: Ignore
@@ -833,10 +833,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -866,10 +866,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   policyName: regent-primary-epoch
   validationActions: [Deny]
@@ -883,10 +883,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   policyName: regent-primary-epoch-service
   validationActions: [Deny]
@@ -900,10 +900,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   policyName: regent-controller-objects
   validationActions: [Deny]
@@ -917,10 +917,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   policyName: regent-controller-pods
   validationActions: [Deny]
@@ -934,10 +934,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   policyName: regent-agents
   validationActions: [Deny]
@@ -955,10 +955,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
 spec:
   policyName: regent-controller-webhook
   validationActions: [Deny]
@@ -973,10 +973,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: test
-    app.kubernetes.io/version: "0.15.0"
+    app.kubernetes.io/version: "0.16.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.15.0
+    helm.sh/chart: regent-0.16.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -994,7 +994,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: ready
-      image: regent:0.15.0
+      image: regent:0.16.0
       imagePullPolicy: IfNotPresent
       command:
         - /regent-controller

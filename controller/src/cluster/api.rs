@@ -5,6 +5,7 @@ use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::Value;
 
+use super::inherited::InheritedMetadata;
 use super::objects::{Kind, Object};
 use crate::client::{ApiError, call};
 use crate::names::FIELD_MANAGER;
@@ -16,6 +17,7 @@ pub struct Objects {
     namespace: String,
     /// The field manager of all writes.
     manager: &'static str,
+    inherited: InheritedMetadata,
 }
 
 impl Objects {
@@ -28,7 +30,17 @@ impl Objects {
     /// Writes with the field manager `manager`. Fields that other managers set stay theirs.
     #[must_use]
     pub fn with_manager(manager: &'static str, client: Client, namespace: &str) -> Self {
-        Self { client, namespace: namespace.to_owned(), manager }
+        Self { client, namespace: namespace.to_owned(), manager, inherited: InheritedMetadata::default() }
+    }
+
+    /// Adds `inherited` to each object that it applies or creates.
+    pub(crate) fn inheriting(self, inherited: InheritedMetadata) -> Self {
+        Self { inherited, ..self }
+    }
+
+    pub(crate) async fn merge(&self, kind: Kind, name: &str, patch: &Value) -> Result<(), ApiError> {
+        let (api, params) = (self.api(kind), PatchParams::default());
+        call(self.action("patch", kind, name), api.patch(name, &params, &Patch::Merge(patch))).await.map(drop)
     }
 
     pub async fn get(&self, kind: Kind, name: &str) -> Result<Option<DynamicObject>, ApiError> {
@@ -38,17 +50,17 @@ impl Objects {
     /// Writes `object` with a server-side apply, which keeps the fields of other managers. If the API server refuses to set the
     /// owner references, applies the object without them.
     pub async fn apply(&self, object: &Object) -> Result<DynamicObject, ApiError> {
-        match self.apply_body(object, &object.body).await {
-            Err(error) if error.is_owner_ref_denied() => self.apply_body(object, &object.orphan().body).await,
+        match self.apply_body(object).await {
+            Err(error) if error.is_owner_ref_denied() => self.apply_body(&object.orphan()).await,
             applied => applied,
         }
     }
 
-    async fn apply_body(&self, object: &Object, body: &Value) -> Result<DynamicObject, ApiError> {
+    async fn apply_body(&self, object: &Object) -> Result<DynamicObject, ApiError> {
         // Force the apply: Regent manages the objects that have its label, even if another tool last wrote one of their fields.
         let params = PatchParams::apply(self.manager).force();
         let action = self.action("apply", object.kind, &object.name);
-        call(action, self.api(object.kind).patch(&object.name, &params, &Patch::Apply(body))).await
+        call(action, self.api(object.kind).patch(&object.name, &params, &Patch::Apply(self.inherited.decorate(object)))).await
     }
 
     /// Creates an object unless it exists. Returns whether it was created.
@@ -85,7 +97,7 @@ impl Objects {
 
     async fn post(&self, object: &Object, dry_run: bool) -> Result<bool, ApiError> {
         let action = self.action("create", object.kind, &object.name);
-        let body: DynamicObject = serde_json::from_value(object.body.clone())
+        let body: DynamicObject = serde_json::from_value(self.inherited.decorate(object))
             .map_err(|error| ApiError::Kube { what: action.clone(), source: Box::new(kube::Error::SerdeError(error)) })?;
         let params = PostParams { field_manager: Some(self.manager.to_owned()), dry_run };
         match call(action, self.api(object.kind).create(&params, &body)).await {

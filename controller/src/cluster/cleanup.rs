@@ -50,7 +50,12 @@ enum SliceOutcome {
 }
 
 impl Reconciler {
-    pub(super) async fn clean_up(&self, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<Option<Duration>, ApiError> {
+    pub(super) async fn clean_up(
+        &self,
+        objects: &Objects,
+        blueprint: &Blueprint,
+        notes: &mut Vec<Note>,
+    ) -> Result<Option<Duration>, ApiError> {
         let slices = self.slices(blueprint).await?;
         let slice_epoch = slices.iter().map(epoch_of_slice).fold(None, newer);
         let service = self.primary_service(blueprint).await?;
@@ -73,7 +78,7 @@ impl Reconciler {
                 Err(error) if error.is_conflict() => return Ok(Some(CONFLICT_REQUEUE)),
                 result => result?,
             }
-            self.record_epoch(blueprint, service, newer(slice_epoch, routing::service_epoch(service))).await?;
+            record_epoch(objects, blueprint, service, newer(slice_epoch, routing::service_epoch(service))).await?;
         }
         let pods = self.pods(blueprint).await?;
         let addresses = pods.iter().filter_map(|pod| Some((pod.name_any(), pod_ip(pod)?))).collect();
@@ -99,7 +104,7 @@ impl Reconciler {
         }
         let is_shrinking = match &view {
             Some(view) => {
-                self.update_disruption_budget(blueprint, view).await?;
+                update_disruption_budget(objects, blueprint, view).await?;
                 let removal = self.next_removal(blueprint, view).await?;
                 self.remove_member(blueprint, (view, removal), &pods, &trust, notes).await
             }
@@ -198,33 +203,6 @@ impl Reconciler {
         let address = slice.endpoints.first().and_then(|endpoint| endpoint.addresses.first());
         let Some(Ok(address)) = address.map(|address| address.parse::<IpAddr>()) else { return false };
         agents::is_primary(address, self.agent_port, trust, &slice.namespace().unwrap_or_default(), name).await
-    }
-
-    /// Allows evictions only while every member has a copy of the data.
-    async fn update_disruption_budget(&self, blueprint: &Blueprint, view: &View) -> Result<(), ApiError> {
-        let objects = Objects::new(self.client.clone(), &blueprint.namespace);
-        let Some(budget) = objects.get(Kind::PodDisruptionBudget, &blueprint.cluster.shared()).await? else { return Ok(()) };
-        let evictable = view.evictable(&blueprint.owner.name, blueprint.first, blueprint.replicas);
-        if ownership(&budget.metadata, blueprint) == Ownership::Ours && budget.data["spec"]["maxUnavailable"] != evictable {
-            objects.apply(&blueprint.budget(&IntOrString::Int(evictable))).await?;
-            tracing::info!(cluster = %blueprint.cluster, evictable, "disruption budget updated");
-        }
-        Ok(())
-    }
-
-    /// Records the newest epoch on the Service, so that the epoch survives the deletion of the slice.
-    async fn record_epoch(&self, blueprint: &Blueprint, service: &Service, newest: Option<EpochMark>) -> Result<(), ApiError> {
-        let Some(newest) = newest else { return Ok(()) };
-        let annotation = |name: &str| service.annotations().get(name).cloned().unwrap_or_default();
-        let before = EpochMark { epoch: annotation(names::LAST_EPOCH), holder: annotation(names::LAST_HOLDER) };
-        if newer(Some(before.clone()), Some(newest.clone())) == Some(before) {
-            return Ok(());
-        }
-        let primary = blueprint.to_apply(&newest).into_iter().find(|object| object.name == blueprint.cluster.primary());
-        if let Some(primary) = primary {
-            Objects::new(self.client.clone(), &blueprint.namespace).apply(&primary).await?;
-        }
-        Ok(())
     }
 
     pub(super) async fn pods(&self, blueprint: &Blueprint) -> Result<Vec<Pod>, ApiError> {
@@ -359,6 +337,37 @@ impl Reconciler {
         }
         true
     }
+}
+
+/// Allows evictions only while every member has a copy of the data.
+async fn update_disruption_budget(objects: &Objects, blueprint: &Blueprint, view: &View) -> Result<(), ApiError> {
+    let Some(budget) = objects.get(Kind::PodDisruptionBudget, &blueprint.cluster.shared()).await? else { return Ok(()) };
+    let evictable = view.evictable(&blueprint.owner.name, blueprint.first, blueprint.replicas);
+    if ownership(&budget.metadata, blueprint) == Ownership::Ours && budget.data["spec"]["maxUnavailable"] != evictable {
+        objects.apply(&blueprint.budget(&IntOrString::Int(evictable))).await?;
+        tracing::info!(cluster = %blueprint.cluster, evictable, "disruption budget updated");
+    }
+    Ok(())
+}
+
+/// Records the newest epoch on the Service, so that the epoch survives the deletion of the slice.
+async fn record_epoch(
+    objects: &Objects,
+    blueprint: &Blueprint,
+    service: &Service,
+    newest: Option<EpochMark>,
+) -> Result<(), ApiError> {
+    let Some(newest) = newest else { return Ok(()) };
+    let annotation = |name: &str| service.annotations().get(name).cloned().unwrap_or_default();
+    let before = EpochMark { epoch: annotation(names::LAST_EPOCH), holder: annotation(names::LAST_HOLDER) };
+    if newer(Some(before.clone()), Some(newest.clone())) == Some(before) {
+        return Ok(());
+    }
+    let primary = blueprint.to_apply(&newest).into_iter().find(|object| object.name == blueprint.cluster.primary());
+    if let Some(primary) = primary {
+        objects.apply(&primary).await?;
+    }
+    Ok(())
 }
 
 fn pod_ip(pod: &Pod) -> Option<IpAddr> {

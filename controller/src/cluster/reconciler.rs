@@ -17,6 +17,7 @@ use super::advice;
 use super::api::Objects;
 use super::blueprint::Blueprint;
 use super::grace_periods::GracePeriods;
+use super::inherited::InheritedMetadata;
 use super::janitor;
 use super::objects::{EpochMark, Kind};
 use super::platform::Platform;
@@ -86,7 +87,10 @@ impl Reconciler {
         };
         let mut notes = Vec::new();
         let result = match Blueprint::of(&set, KNOWN) {
-            Ok(Some(blueprint)) => self.run(&blueprint, depth, &mut notes).await,
+            Ok(Some(blueprint)) => {
+                let objects = Objects::new(self.client.clone(), &blueprint.namespace).inheriting(InheritedMetadata::of(&set));
+                self.run(&objects, &blueprint, depth, &mut notes).await
+            }
             Ok(None) => {
                 notes.extend(advice::label_warning(&set));
                 Ok(None)
@@ -109,22 +113,32 @@ impl Reconciler {
         result
     }
 
-    async fn run(&self, blueprint: &Blueprint, depth: Depth, notes: &mut Vec<Note>) -> Result<Requeue, ReconcileError> {
+    async fn run(
+        &self,
+        objects: &Objects,
+        blueprint: &Blueprint,
+        depth: Depth,
+        notes: &mut Vec<Note>,
+    ) -> Result<Requeue, ReconcileError> {
         if depth == Depth::Objects {
-            match self.apply_objects(blueprint, notes).await? {
+            match self.apply_objects(objects, blueprint, notes).await? {
                 ApplyOutcome::Done => {}
                 ApplyOutcome::Refused => return Ok(None),
                 ApplyOutcome::Wait => return Ok(Some((DELETION_WAIT, Depth::Objects))),
             }
         }
-        Ok(self.clean_up(blueprint, notes).await?.map(|delay| (delay, Depth::Janitor)))
+        Ok(self.clean_up(objects, blueprint, notes).await?.map(|delay| (delay, Depth::Janitor)))
     }
 
     /// Applies the cluster's objects, unless the preflight check finds a conflict.
-    async fn apply_objects(&self, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<ApplyOutcome, ReconcileError> {
-        let objects = Objects::new(self.client.clone(), &blueprint.namespace);
-        match preflight::check(&objects, blueprint).await? {
-            Preflight::NoConflict(found) => self.write_all(&objects, blueprint, &found, notes).await.map(|()| ApplyOutcome::Done),
+    async fn apply_objects(
+        &self,
+        objects: &Objects,
+        blueprint: &Blueprint,
+        notes: &mut Vec<Note>,
+    ) -> Result<ApplyOutcome, ReconcileError> {
+        match preflight::check(objects, blueprint).await? {
+            Preflight::NoConflict(found) => self.write_all(objects, blueprint, &found, notes).await.map(|()| ApplyOutcome::Done),
             Preflight::Terminating => Ok(ApplyOutcome::Wait),
             Preflight::Blocked(obstacle) => {
                 let text = format!("{obstacle}; nothing was changed, and the pods wait");

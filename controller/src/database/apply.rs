@@ -22,7 +22,7 @@ use super::observed::ObservedState;
 use super::operations::Operations;
 use super::passwords::in_cluster_secret;
 use super::plan::{FAST_REQUEUE, Plan, Step};
-use super::platform::Platform;
+use super::platform::{Platform, metadata};
 use super::problem::Problem;
 use super::stored::{StatusWriter, Stored};
 use super::template::MANAGER;
@@ -87,8 +87,9 @@ pub(super) async fn reconcile_stored(
     stored.database.status.take_if(|status| status.observed_generation == readiness::UNOBSERVED);
     let (database, spec, mut writer) = (&stored.database, &stored.spec, StatusWriter::new(client, &stored));
     let (cluster, namespace) = (&ClusterName::parse(&database.name_any())?, &database.namespace().unwrap_or_default());
-    let (observer, objects) =
-        (&Observer::new(client, database, agent_port), &Objects::with_manager(MANAGER, client.clone(), namespace));
+    let inherited = metadata::effective(spec, &stored.status).clone();
+    let objects = &Objects::with_manager(MANAGER, client.clone(), namespace).inheriting(inherited);
+    let observer = &Observer::new(client, database, agent_port);
     let (observed, agents, live) = &Box::pin(observer.observe_all(cluster)).await?;
     agents.have_polled(poller, (namespace.clone(), database.name_any()), database.backup_config().is_some());
     let platform = Platform { client, observer, objects, agents, cluster, database, spec, observed, live };

@@ -48,6 +48,8 @@ fn of_pod(pod: &Pod, mount_errors: &[Event], now: Timestamp) -> Option<Problem> 
     } else {
         let is_mounted = condition("PodReadyToStartContainers").is_some_and(|ready| ready.status == "True");
         let error = mount_errors.iter().rfind(|event| event.involved_object.uid == pod.metadata.uid && !is_mounted)?;
+        // The pods of a new Database start before the cluster's Secret exists, so an early error is normal.
+        since.filter(|since| now.duration_since(*since) >= RETRY_WAIT)?;
         (RETRY_WAIT, format!("pod {name} cannot mount a volume: {}: create it, or correct `pod`", error.message.as_ref()?))
     };
     Some(stuck_after(wait, since, now, message))

@@ -59,6 +59,10 @@ impl LiveObjects {
         body
     }
 
+    pub(super) fn claim_template(&self) -> Option<&serde_json::Value> {
+        self.set["spec"]["volumeClaimTemplates"].get(0)
+    }
+
     /// The members' pod template, or null.
     pub(super) fn template(&self) -> &serde_json::Value {
         &self.set["spec"]["template"]

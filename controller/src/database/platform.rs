@@ -12,6 +12,7 @@ mod certificate;
 mod claims;
 mod declare;
 mod entries;
+pub(super) mod metadata;
 mod network;
 mod outdated;
 mod placement;
@@ -99,12 +100,14 @@ impl Platform<'_> {
         progress.is_held |= self.is_new() && !progress.has_certificate;
         let bootstrap = Box::pin(self.prepare_bootstrap(progress)).await;
         progress.is_held |= progress.report(bootstrap).is_none() && self.is_new();
-        let services = Box::pin(self.create_services()).await;
+        let services = Box::pin(self.create_services(metadata::effective(self.spec, stored))).await;
         progress.report(services.map_err(|problem| problem.about("services")));
         Box::pin(self.prepare_logins(progress)).await;
         Box::pin(self.compare_passwords(stored, progress)).await;
         let mut desired = pod::with_platform_fields(self.database, self.spec, self.live.template(), progress);
         super::proxy::set_max_lag(&mut desired, self.spec.proxy_reads.as_ref().map(|reads| reads.max_lag_seconds.unwrap_or(10)));
+        self.carry_metadata(&mut desired, stored);
+        progress.report(pod::check_locale(self.database, self.spec, self.live.template()));
         desired
     }
 
@@ -131,6 +134,7 @@ impl Platform<'_> {
         progress.report_unavailable_passwords();
         let results = [
             Box::pin(self.guard_claims()).await,
+            Box::pin(self.update_metadata(progress)).await,
             Box::pin(self.allow_clients(&mut progress.status)).await,
             Box::pin(self.apply_services(&mut progress.status)).await,
             Box::pin(self.publish_site(progress)).await,

@@ -85,6 +85,13 @@ pub(super) fn plan(database: &Database, observed: &ObservedState, now: &str) -> 
     {
         return (steps, Ok(()));
     }
+    let mut conditions =
+        existing.get(&Kind::Deployment).and_then(|own| own["status"]["conditions"].as_array()).into_iter().flatten();
+    if let Some(refusal) =
+        conditions.find(|condition| condition["type"] == "ReplicaFailure").and_then(|found| found["message"].as_str())
+    {
+        return (steps, Err(("ProxyNotReady", format!("a proxy is refused: {refusal}"))));
+    }
     let message = format!("not every proxy is updated and ready: see kubectl describe deployment,pod -l {LABEL}=");
     (steps, Err(("ProxyNotReady", message + plan::name(database))))
 }

@@ -162,6 +162,7 @@ pub(super) fn claim_spec(storage: &str, class: Option<&String>) -> Value {
 pub(super) fn pod_template(database: &Database, input: &RenderInput) -> Value {
     let mut template = base_template(super::plan::name(database), database, input);
     service_account::annotate_pod(&database.spec, &mut template["metadata"]);
+    super::platform::metadata::add_to_pod(database, &mut template["metadata"]);
     if let Some(overrides) = &database.spec.pod {
         super::pod_merge::apply(&mut template, overrides);
         keep_durability(&mut template, &database.spec);
@@ -180,6 +181,8 @@ pub(super) fn pod_template(database: &Database, input: &RenderInput) -> Value {
 fn stateful_set_spec(name: &str, database: &Database, input: &RenderInput) -> Value {
     let spec = &database.spec;
     let (claim, template) = (claim_spec(&input.storage, spec.storage_class.as_ref()), pod_template(database, input));
+    let mut claim_metadata = json!({ "name": "data", "labels": selector(name)["matchLabels"] });
+    super::platform::metadata::add_to_claim(database, &mut claim_metadata);
     json!({
         "replicas": if spec.running { input.members } else { 0 },
         "serviceName": format!("{name}-peers"),
@@ -190,7 +193,7 @@ fn stateful_set_spec(name: &str, database: &Database, input: &RenderInput) -> Va
         "persistentVolumeClaimRetentionPolicy": { "whenDeleted": "Retain", "whenScaled": "Retain" },
         "selector": selector(name),
         "template": template,
-        "volumeClaimTemplates": [{ "metadata": { "name": "data", "labels": selector(name)["matchLabels"] }, "spec": claim }],
+        "volumeClaimTemplates": [{ "metadata": claim_metadata, "spec": claim }],
     })
 }
 

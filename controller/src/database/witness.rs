@@ -146,6 +146,7 @@ fn stateful_set(database: &Database, witness: &WitnessSpec) -> Object {
             "volumeClaimTemplates": [{ "metadata": { "name": "regent-raft" }, "spec": claim }],
         },
     });
+    super::platform::metadata::add_to_claim(database, &mut body["spec"]["volumeClaimTemplates"][0]["metadata"]);
     body["metadata"]["name"] = json!(name);
     body["metadata"]["labels"][names::WITNESS] = json!("true");
     body["metadata"]["annotations"] = json!({ SPEC_HASH: fingerprint(&body.to_string()) });
@@ -161,6 +162,7 @@ fn pod(database: &Database, witness: &WitnessSpec) -> Value {
     if let Some(annotations) = metadata["annotations"].as_object_mut() {
         annotations.retain(|key, _| SHARED_ANNOTATIONS.contains(&key.as_str()));
     }
+    super::platform::metadata::add_to_pod(database, &mut metadata);
     let mut spec = json!({
         "automountServiceAccountToken": false,
         "nodeSelector": witness.node_selector,

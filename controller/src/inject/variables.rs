@@ -78,6 +78,12 @@ pub(crate) fn inherit(container: &Container, variables: &Variables) -> Inherited
     for (name, hint) in ignored.chain(IGNORED_SWITCHES.iter().filter(|(name, _)| is_on(container, name))) {
         inherited.warnings.push(format!("{name} is ignored: {hint}"));
     }
+    let has_locale = variables.initdb_args.iter().any(|name| variable(container, name).is_some());
+    if !variables.initdb_args.is_empty() && !has_locale && variable(container, "LANG").is_some() {
+        inherited
+            .warnings
+            .push("LANG is ignored, and a new cluster sorts by code point: set --locale in POSTGRES_INITDB_ARGS".to_owned());
+    }
     let is_subdir = |mount: &&VolumeMount| {
         let path = mount.mount_path.trim_end_matches('/');
         mount.sub_path.is_none() && path.starts_with(&format!("{INIT_SCRIPTS}/"))

@@ -9,8 +9,8 @@ use super::Platform;
 use crate::client::call;
 use crate::database::problem::Problem;
 
-/// The chart's admission policy lets the controller set exactly these.
-const ANNOTATIONS: [(&str, &str); 3] = [
+/// The chart's admission policy lets the controller set these, but not change them.
+pub(super) const ANNOTATIONS: [(&str, &str); 3] = [
     ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
     ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
     ("kustomize.toolkit.fluxcd.io/prune", "disabled"),

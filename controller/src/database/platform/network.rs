@@ -11,6 +11,7 @@ use super::spec::ServiceTemplate;
 use super::status::PlatformStatus;
 use super::{Platform, pod};
 use crate::cluster::api::Objects;
+use crate::cluster::inherited::InheritedMetadata;
 use crate::cluster::objects::{Kind, Object};
 use crate::database::problem::Problem;
 use crate::database::{proxy, template};
@@ -77,7 +78,7 @@ impl Platform<'_> {
 
     /// Creates the missing Services with their templates, before anything else can create them without. A cloud's webhook may
     /// choose the kind of load balancer only at that time.
-    pub(super) async fn create_services(&self) -> Result<(), Problem> {
+    pub(super) async fn create_services(&self, inherited: &InheritedMetadata) -> Result<(), Problem> {
         for (name, template) in self.templates() {
             if self.objects.get(Kind::Service, &name).await?.is_none() {
                 let mut service = self.plain_service(&name);
@@ -86,7 +87,7 @@ impl Platform<'_> {
                 for (field, value) in fields["spec"].as_object().into_iter().flatten() {
                     service.body["spec"][field] = value.clone();
                 }
-                self.template_objects().apply(&service).await?;
+                self.template_objects().inheriting(inherited.clone()).apply(&service).await?;
             }
         }
         Ok(())

@@ -2,6 +2,7 @@
 //!
 //! While a Secret is unusable, the pods keep what they have. A broken Secret therefore starts no rolling update.
 
+use regent_core::server_settings::initdb_locale_args;
 use serde_json::{Value, json};
 
 use super::accounts::EXPORTER;
@@ -10,6 +11,7 @@ use super::{Progress, bootstrap, certificate};
 use crate::database::connection::fingerprint;
 use crate::database::kind::{Database, Engine};
 use crate::database::plan::name;
+use crate::database::problem::Problem;
 use crate::database::{pod_merge, template};
 use crate::inject::{BOOTSTRAP_CHOICE, EXPORTER_PORT, FIRST_MEMBER_ID, SOURCE_SECRET, TLS_SECRET};
 
@@ -17,6 +19,7 @@ pub(super) const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// These annotations change with values that a container reads only when it starts.
 const EXPORTER_CHECKSUM: &str = "checksum.regent.dev/exporter";
 const PEER_CHECKSUM: &str = "checksum.regent.dev/peer";
+const INITDB_ARGS: &str = "POSTGRES_INITDB_ARGS";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 /// `current` is the StatefulSet's pod template, or null.
@@ -29,6 +32,9 @@ pub(super) fn with_platform_fields(database: &Database, spec: &PlatformSpec, cur
         (current.is_null() && bootstrap::is_needed(database) || annotation(current, BOOTSTRAP_CHOICE).is_some())
             .then(|| json!({ "metadata": { "annotations": { BOOTSTRAP_CHOICE: "true" } } })),
         spec.cpu_limit.as_ref().map(limit),
+        spec.locale.as_ref().and_then(|locale| initdb_args(database, locale, current)).map(|arguments| {
+            json!({ "spec": { "containers": [{ "name": "database", "env": [{ "name": INITDB_ARGS, "value": arguments }] }] } })
+        }),
         (spec.tls.is_some() && has_certificate)
             .then(|| json!({ "metadata": { "annotations": { TLS_SECRET: certificate::secret_name(database) } } })),
         spec.metrics.as_ref().and_then(|metrics| exporter(database, metrics, current, progress)),
@@ -42,6 +48,21 @@ pub(super) fn with_platform_fields(database: &Database, spec: &PlatformSpec, cur
         database.spec.version.get_or_insert_with(|| peer.version.clone());
     }
     database
+}
+
+/// Existing pods keep what they have, because it has no effect on their data.
+fn initdb_args(database: &Database, locale: &str, current: &Value) -> Option<String> {
+    if current.is_null() {
+        return initdb_locale_args(locale).ok().filter(|_| database.spec.engine == Engine::Postgres);
+    }
+    let variables = current["spec"]["containers"][0]["env"].as_array()?;
+    Some(variables.iter().find(|variable| variable["name"] == INITDB_ARGS)?["value"].as_str()?.to_owned())
+}
+
+pub(super) fn check_locale(database: &Database, spec: &PlatformSpec, current: &Value) -> Result<(), Problem> {
+    let is_used = |locale: &str| initdb_args(database, locale, current) == initdb_locale_args(locale).ok();
+    let message = "locale applies only to a new PostgreSQL Database: remove it, or revert it";
+    spec.locale.as_deref().is_none_or(is_used).then_some(()).ok_or_else(|| Problem::invalid(message.to_owned()))
 }
 
 fn annotation(template: &Value, key: &str) -> Option<String> {

@@ -9,6 +9,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::cluster::inherited::InheritedMetadata;
+
 const SECRET_NAME: &str = r"^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -53,6 +55,14 @@ pub(crate) struct PlatformSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = ["Stall", "Restore", "StartEmpty"]))]
     pub(super) if_backups_exist: Option<String>,
+    /// PostgreSQL: the locale of a Database that starts empty: en_US.UTF-8, or an ICU language tag such as de-DE. Default: C.UTF-8,
+    /// which sorts by code point. It cannot change later.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64), regex(pattern = r"^[A-Za-z][-A-Za-z0-9_.@]*$"))]
+    pub(super) locale: Option<String>,
+    /// Labels and annotations for all objects of this Database. A change starts a rolling update, and replaces the proxies.
+    #[serde(skip_serializing_if = "InheritedMetadata::is_empty")]
+    pub(super) inherited_metadata: InheritedMetadata,
     /// Set to true to keep the Database controller from changing anything. Failover continues, and the status stays current.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) suspend: bool,

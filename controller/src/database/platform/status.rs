@@ -6,6 +6,7 @@ use std::ops::Not;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::inherited::InheritedMetadata;
 use crate::database::operations::RunningOperation;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -33,6 +34,9 @@ pub(crate) struct PlatformStatus {
     /// The long operations that are running, such as a rollout, a restore or a reclone.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(in crate::database) operations: Vec<RunningOperation>,
+    /// The last `spec.inheritedMetadata` that has reached the existing objects.
+    #[serde(skip_serializing_if = "InheritedMetadata::is_empty")]
+    pub(super) inherited_metadata: InheritedMetadata,
     /// The state of `spec.site`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) site: Option<SiteStatus>,

@@ -2,6 +2,8 @@
 //!
 //! Replacing a proxy pod ends its sessions, so the pod template uses no field that database maintenance changes.
 
+use std::cmp::{max_by_key, min_by_key};
+
 use serde_json::{Value, json};
 
 use super::spec::ProxySpec;
@@ -12,8 +14,9 @@ use crate::cluster::trust::CA_CERT;
 use crate::database::connection::fingerprint;
 use crate::database::kind::Database;
 use crate::database::plan;
+use crate::database::platform::metadata::add_to_pod;
 use crate::database::template::{self, MANAGER, SPEC_HASH};
-use crate::inject::{TLS_SECRET, escape_added};
+use crate::inject::{TLS_SECRET, escape_added, parse_millionths};
 use crate::names;
 
 const STATUS_PORT: u16 = 8009;
@@ -58,12 +61,14 @@ pub(super) fn disruption_budget(database: &Database) -> Object {
 pub(super) fn deployment(database: &Database, proxy: &ProxySpec, image: &str, is_ipv6: bool) -> Object {
     let mut pod = pod(database, proxy, &container(database, proxy, image, is_ipv6));
     escape_added(&mut pod, &Value::Null);
+    let mut metadata = json!({ "labels": labels(database) });
+    add_to_pod(database, &mut metadata);
     let spec = json!({
         "replicas": if database.spec.running { proxy.replicas } else { 0 },
         "revisionHistoryLimit": 3,
         "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxUnavailable": 0, "maxSurge": 1 } },
         "selector": selector(database),
-        "template": { "metadata": { "labels": labels(database) }, "spec": pod },
+        "template": { "metadata": metadata, "spec": pod },
     });
     object(database, Kind::Deployment, &spec)
 }
@@ -106,7 +111,6 @@ fn container(database: &Database, proxy: &ProxySpec, image: &str, is_ipv6: bool)
         json!({ "httpGet": request, "periodSeconds": period, "timeoutSeconds": 5, "failureThreshold": 6 })
     };
     let ports = client_ports(database).chain([("status", STATUS_PORT)]);
-    let default = json!({ "requests": { "cpu": "100m", "memory": "64Mi" }, "limits": { "memory": "1Gi" } });
     json!({
         "name": "proxy",
         "image": image,
@@ -116,13 +120,33 @@ fn container(database: &Database, proxy: &ProxySpec, image: &str, is_ipv6: bool)
         "readinessProbe": probe("/readyz", 2),
         "livenessProbe": probe("/livez", 10),
         "lifecycle": { "preStop": { "sleep": { "seconds": PRE_STOP_SECONDS } } },
-        "resources": proxy.resources.as_ref().map_or(default, |resources| json!(resources)),
+        "resources": resources(database, proxy),
         "securityContext": {
             "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": { "drop": ["ALL"] },
         },
         "volumeMounts": [{ "name": "credentials", "mountPath": CREDENTIALS_DIR, "readOnly": true }],
         "terminationMessagePolicy": "FallbackToLogsOnError",
     })
+}
+
+/// A quota refuses a pod without the requests and limits that it counts. So each value has its own default, and the proxies get the
+/// servers' CPU limit.
+fn resources(database: &Database, proxy: &ProxySpec) -> Value {
+    let containers = database.spec.pod.iter().filter_map(|pod| pod["spec"]["containers"].as_array()).flatten();
+    let mut servers =
+        containers.filter(|container| container["name"] == "database").map(|server| &server["resources"]["limits"]["cpu"]);
+    let cpu_limit = servers.next_back().cloned().unwrap_or_default();
+    let mut resources = proxy.resources.as_ref().map_or_else(|| json!({ "requests": {}, "limits": {} }), |given| json!(given));
+    for (name, request, limit) in [("cpu", json!("100m"), cpu_limit), ("memory", json!("64Mi"), json!("1Gi"))] {
+        let [own_request, own_limit] = ["requests", "limits"].map(|bound| resources[bound].get(name).cloned());
+        // A default must not put the request above the limit.
+        let default_limit = (!limit.is_null()).then(|| max_by_key(limit, json!(own_request), parse_millionths));
+        let limit = own_limit.or(default_limit);
+        let default_request = limit.iter().cloned().fold(request, |one, other| min_by_key(one, other, parse_millionths));
+        resources["requests"][name] = own_request.unwrap_or(default_request);
+        limit.into_iter().for_each(|limit| resources["limits"][name] = limit);
+    }
+    resources
 }
 
 fn arguments(database: &Database, proxy: &ProxySpec, is_ipv6: bool) -> Vec<String> {

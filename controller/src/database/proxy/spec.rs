@@ -17,7 +17,7 @@ pub struct ProxySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[a-z0-9][-a-zA-Z0-9._/:@]*$"))]
     pub image: Option<String>,
-    /// Resources of each proxy. Default: requests of 100m CPU and 64Mi, and a memory limit of 1Gi.
+    /// Resources of each proxy. Defaults: requests of 100m CPU and 64Mi, and limits of `cpuLimit` and 1Gi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
     /// Labels of the nodes that may run proxies.
