@@ -30,7 +30,7 @@ paths:
   agent/proxy: [proxy, privileges/proxy]
   agent/router/: [apps, privileges/addresses]
   agent/runtime/: [transient, busy-machine, shutdown, serving, upgrade/previous]
-  agent/setup/: [setup, drills]
+  agent/setup/: [setup, drills, stock]
   agent/supervisor/: [power, transient, units, upgrade/previous]
   agent/sys/: [privileges/files]
   agent/systemd/: [units, packages/install]
@@ -217,6 +217,14 @@ rows:
     needs: [root, micromamba]
     seconds: 420
     run: WITH_S3=1 chaos/manual/fresh.sh $ENGINE test_drills.py -s
+  - name: stock/applications
+    needs: [root]
+    seconds: 200
+    run: WITH_STOCK=1 chaos/manual/fresh.sh $ENGINE test_stock.py
+  - name: stock/adoption
+    needs: [root]
+    seconds: 360
+    run: chaos/manual/fresh.sh $ENGINE test_stock_adoption.py
   - name: operations
     needs: [root, micromamba]
     seconds: 660
@@ -546,6 +554,10 @@ rows:
     needs: [nodes, micromamba]
     seconds: 180
     run: chaos/pods/run.sh test_services.py --engine $ENGINE
+  - name: stock/kubernetes
+    needs: [nodes, micromamba]
+    seconds: 240
+    run: chaos/pods/run.sh test_metadata.py --engine $ENGINE
   - name: privileges/addresses
     needs: [root, micromamba]
     seconds: 90

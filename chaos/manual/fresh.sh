@@ -19,6 +19,7 @@ if [ -z "${REGENT_MACHINES:-}" ]; then
   machine_image=$("$repo/chaos/rootfs/installed.sh" "$ENGINE")
   PATH=$("$repo/chaos/apps/install.sh" lint)/lint/venv/bin:$PATH
   [ -z "${WITH_S3:-}" ] || install_s3
+  [ -z "${WITH_STOCK:-}" ] || { STOCK_ROOT=$("$repo/chaos/rootfs/stock.sh"); export STOCK_ROOT; }
 fi
 isolate "$programs" "$@"
 shift

@@ -12,7 +12,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 case ${1:-} in
   mysql) suite=sid packages=mysql-server,mount ;;
   mariadb) suite=trixie packages=mariadb-server,mariadb-backup ;;
-  postgres) suite=trixie packages=postgresql-17,postgresql-17-cron,rpm ;;
+  postgres) suite=trixie packages=postgresql-17,postgresql-17-cron,postgresql-17-repack,rpm ;;
   *) say "unknown engine '${1:-}': use mysql, mariadb or postgres"; exit 2 ;;
 esac
 packages+=,systemd-sysv,dbus,procps,iproute2,curl,nftables,needrestart,keepalived,fence-agents-ipmilan,ipmitool
