@@ -126,6 +126,11 @@ pub fn check(engine: EngineKind, option: &str) -> Result<(), BadServerSetting> {
 
 /// Like [`check`], but accepts the value that Regent itself sets. Users may have configured it before Regent managed the parameter.
 pub fn check_value(engine: EngineKind, option: &str, value: &str) -> Result<(), BadServerSetting> {
+    // The old semi-sync plugins would keep Regent's from loading.
+    let is_replication = ["semisync", "group_replication"].iter().any(|library| value.contains(library));
+    if engine == EngineKind::Mysql && variable_name(option) == "plugin_load_add" && is_replication {
+        return Err(BadServerSetting::Owned(format!("{option}={value}")));
+    }
     if is_tolerated(engine, option, value) { Ok(()) } else { check_value_strictly(engine, option, value) }
 }
 
@@ -306,6 +311,12 @@ mod tests {
         assert!(mariadb("OFF").is_ok() && mariadb("ON").is_err());
         let mysql = |value| is_applied(EngineKind::Mysql, "protocol_compression_algorithms", value);
         assert!(mysql("zstd,uncompressed") && !mysql("zstd"));
+    }
+
+    #[test]
+    fn plugins_may_be_loaded_unless_they_replicate() {
+        let is_accepted = |list| check_value(EngineKind::Mysql, "plugin-load-add", list).is_ok();
+        assert_eq!(["validate_password.so", "a.so;semisync_master.so"].map(is_accepted), [true, false]);
     }
 
     #[test]

@@ -12,6 +12,11 @@ const SAFE_FUNCTIONS: &str = "and case cast char_length coalesce concat concat_w
     find_in_set if ifnull in instr left length locate lower ltrim not now nullif or position regexp_replace replace right rtrim \
     select session_user substring substring_index then trim unix_timestamp upper user utc_timestamp uuid version when";
 
+/// MySQL's session variables that need `SESSION_VARIABLES_ADMIN`. Each stands for all that start with it.
+const RESTRICTED_VARIABLES: &str = "binlog_ debug default_collation_for_utf8mb4 default_table_encryption gtid_next \
+    histogram_generation_max_mem_size immediate_server_version innodb_strict_mode internal_tmp_mem_storage_engine original_ pseudo_ \
+    sql_generate_invisible_primary_key sql_log_ sql_require_primary_key transaction_write_set_extraction";
+
 /// Whether the setting holds initialisation SQL that would break replication.
 pub(super) fn is_unsafe(name: &str, sql: &str) -> bool {
     // The replication applier thread runs `init_replica` and `init_slave` with all privileges, so they may set global variables.
@@ -29,7 +34,7 @@ fn is_init_sql(name: &str) -> bool {
 /// Whether `sql` only sets session state, which every account may do.
 #[must_use]
 pub fn only_sets_session(sql: &str) -> bool {
-    all_statements(sql, |statement| is_safe_set(statement) && !sets_global(statement))
+    all_statements(sql, |statement| is_safe_set(statement) && !needs_privilege(statement))
 }
 
 fn all_statements(sql: &str, check: fn(&str) -> bool) -> bool {
@@ -55,15 +60,19 @@ fn is_safe_set(statement: &str) -> bool {
     session && statement.match_indices('(').all(|(at, _)| safe(&statement[..at]))
 }
 
-fn sets_global(statement: &str) -> bool {
+fn needs_privilege(statement: &str) -> bool {
     let mut depth = 0;
     let mut assignments = statement.trim_start_matches("set").split(|ch: char| {
         depth += i32::from(ch == '(') - i32::from(ch == ')');
         ch == ',' && depth == 0
     });
     assignments.any(|text| {
-        let scope = text.trim_start().trim_start_matches("@@").split(|ch: char| !ch.is_ascii_alphanumeric() && ch != '_').next();
-        matches!(scope, Some("global" | "persist" | "persist_only"))
+        let target = text.split('=').next().unwrap_or_default().trim_start().trim_start_matches("@@");
+        let mut words = target.split(|ch: char| !ch.is_ascii_alphanumeric() && !matches!(ch, '_' | '@'));
+        words.any(|word| {
+            matches!(word, "global" | "persist" | "persist_only")
+                || RESTRICTED_VARIABLES.split_whitespace().any(|restricted| word.starts_with(restricted))
+        })
     })
 }
 
@@ -109,6 +118,7 @@ mod tests {
             "SET time_zone = CASE WHEN POSITION('batch' IN CURRENT_USER()) = 1 THEN 'UTC' ELSE 'US/Pacific' END",
             "SET sql_mode = CONCAT('ANSI,', @@GLOBAL.sql_mode)",
             "SET ROLE ALL",
+            "SET @debug = @@sql_log_bin",
             "SET @note = 'it''s (not) from; me'",
         ] {
             assert!(only_sets_session(sql), "{sql}");
@@ -128,6 +138,8 @@ mod tests {
             "SET @a = (TABLE log.logins LIMIT 1)",
             "SET @a = 1, @@global.b = 1",
             "SET PERSIST a = 1",
+            "SET NAMES utf8mb4, @@session.sql_log_bin = 0",
+            "SET SESSION innodb_strict_mode = OFF",
             "SET STATEMENT a = 1 FOR UPDATE t SET b = 1",
             "SET ROLE auditor",
             "SET PASSWORD = 'x'",

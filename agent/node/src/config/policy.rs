@@ -34,6 +34,7 @@ pub fn check(engine: EngineKind, key: &str, value: &str) -> Result<(), String> {
             require(!is_quoted, "remove the quotes, which would become part of the value")?;
             require(name != "time_zone" || engine == EngineKind::Postgres, "the parameter's name is default_time_zone")?;
             server_settings::check(engine, name).map_err(|error| error.to_string())?;
+            server_settings::check_value(engine, name, value).map_err(|error| error.to_string())?;
             server_settings::check_init_sql(engine, name, value).map_err(|error| error.to_string())?;
             let name = server_settings::variable_name(name);
             require(!FIXED_AT_BOOTSTRAP.contains(&name.as_str()), "it cannot change after the bootstrap")?;
