@@ -66,8 +66,7 @@ const RECORD_CREATOR: &str = "EXECUTE format('COMMENT ON ROLE %I IS %L', login, 
 /// Finds the logins left by killed loads, as a pattern for [`drop_roles`]. A load has ended if the session that created its login
 /// is gone.
 pub(crate) const ABANDONED_LOGINS: &str = "SELECT string_agg('^' || rolname || '$', '|') FROM pg_roles r \
-    WHERE rolname ~ '^regent_load_[0-9a-f]{8}$' AND shobj_description(r.oid, 'pg_authid') LIKE 'for backend %' \
-    AND NOT pg_is_in_recovery() AND NOT EXISTS (SELECT FROM pg_stat_activity \
+    WHERE rolname ~ '^regent_load_[0-9a-f]{8}$' AND NOT pg_is_in_recovery() AND NOT EXISTS (SELECT FROM pg_stat_activity \
         WHERE usename = session_user AND 'for backend ' || pid = shobj_description(r.oid, 'pg_authid'))";
 
 pub(crate) struct OwnerLogin {
