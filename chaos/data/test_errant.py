@@ -4,7 +4,7 @@ import json
 
 import pytest
 from cluster import Cluster
-from commands import wait_for, wait_for_answer
+from commands import error_of, wait_for, wait_for_answer
 from machine import ENGINE
 from operating import kill_server, logged, replicas, view, wait_in_sync
 
@@ -114,3 +114,21 @@ def test_a_write_among_them_is_recloned_away(shop):
     wait_for("a reclone", lambda: clones(shop)[replica.number - 1] > before, 60)
     converge(shop)
     assert replica.admin().sql("SELECT COUNT(*) FROM t WHERE id < 0") == "0"
+
+
+@pytest.mark.engines("mysql")
+def test_an_allowed_memory_table_costs_neither_a_reclone_nor_the_backups():
+    with Cluster(2) as shop:
+        shop.database["server_settings"]["disabled_storage_engines"] = "FEDERATED"
+        shop.start().db.sql("CREATE TABLE t (id serial PRIMARY KEY); CREATE TABLE mem (id int PRIMARY KEY) ENGINE=MEMORY")
+        converge(shop)
+        before, (replica,) = clones(shop), replicas(shop)
+        kill_server(replica)
+        wait_for_answer("", lambda: error_of(lambda: replica.admin().sql("TABLE mem")))
+        shop.db.sql("INSERT INTO mem VALUES (700)")
+        converge(shop)
+        shop.back_up()
+        assert clones(shop) == before
+        shop.db.sql("INSERT INTO t TABLE mem; DELETE FROM mem")
+        shop.restore(f"--at={shop.archived()}", "--only=app.t", "--as=copy")
+        assert shop.db.sql("SELECT max(id) FROM copy.t") == "700"

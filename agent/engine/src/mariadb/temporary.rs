@@ -63,11 +63,7 @@ impl TemporaryOps for Mariadb {
             let set_gtids = format!("SET GLOBAL gtid_binlog_state={}", literal(&state.slave_pos));
             sql.run(&call.within(SQL_TIMEOUT), &set_gtids).await?;
         }
-        if !temporary::memory_tables(&mut sql, &call).await?.is_empty() {
-            // The binlog changes MEMORY rows that no base backup has, so ignore missing rows. A table filter would skip those
-            // tables' DDL too.
-            sql.run(&call.within(SQL_TIMEOUT), "SET GLOBAL slave_exec_mode = IDEMPOTENT").await?;
-        }
+        temporary::tolerate_memory_tables(&mut sql, &call, "slave_exec_mode").await?;
         // After a skipped transaction the relay logs are attached already, and the first ones are purged.
         if state.channel.is_none_or(|channel| channel.applier_errno == 0) {
             sql.run(&call.within(SQL_TIMEOUT), ATTACH_RELAY_LOGS).await?;

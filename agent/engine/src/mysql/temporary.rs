@@ -13,7 +13,7 @@ use super::Mysql;
 use super::state::State;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::mysql_family::session::Call;
+use crate::mysql_family::session::{Call, Session, literal};
 use crate::mysql_family::temporary;
 use crate::temporary::{Handover, ReplayProgress, TemporaryOps};
 use crate::types::Donor;
@@ -23,6 +23,8 @@ use crate::types::Donor;
 const START_REPLAY: &str = "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '-', SOURCE_AUTO_POSITION = 0, RELAY_LOG_FILE = 'relay.000001', \
      RELAY_LOG_POS = 4; START REPLICA SQL_THREAD";
 
+const SYNTAX_ERROR: u16 = 1064;
+
 /// Whether the applier has finished. Also checks the workers, because the coordinator reports idle once it has dispatched
 /// everything.
 const IDLE_SQL: &str = "SELECT COUNT(*) AS idle FROM performance_schema.threads WHERE NAME = 'thread/sql/replica_sql' \
@@ -30,6 +32,22 @@ const IDLE_SQL: &str = "SELECT COUNT(*) AS idle FROM performance_schema.threads 
      AND NOT EXISTS (SELECT 1 FROM performance_schema.replication_applier_status_by_worker WHERE APPLYING_TRANSACTION <> '')";
 
 const ENABLE_WRITES: &str = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF";
+
+/// The server logs a transaction of its own when it first opens a MEMORY table, which would put it past the recovery target.
+async fn open_without_trace(session: &mut Session, call: &Call, memory_tables: &[String]) -> Result<(), EngineError> {
+    if memory_tables.is_empty() {
+        return Ok(());
+    }
+    let before = session.row(call, "SELECT @@GLOBAL.gtid_executed").await?.unwrap_or_default();
+    for table in memory_tables {
+        session.run(call, &format!("SELECT 1 FROM {table} LIMIT 0")).await?;
+    }
+    match session.run(call, "RESET BINARY LOGS AND GTIDS").await {
+        Err(failed) if failed.number == SYNTAX_ERROR => session.run(call, "RESET MASTER").await?,
+        result => result?,
+    }
+    Ok(session.run(call, &format!("SET GLOBAL gtid_purged = {}", literal(before.first()))).await?)
+}
 
 #[async_trait]
 impl TemporaryOps for Mysql {
@@ -65,6 +83,7 @@ impl TemporaryOps for Mysql {
     async fn begin(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("begin to apply the binlog", deadline);
         let mut session = self.unlogged.lock(&call).await?;
+        let memory_tables = temporary::tolerate_memory_tables(&mut session, &call, "replica_exec_mode").await?;
         // After a skipped transaction the applier runs already, and has purged the first relay logs.
         if State::read(&mut session, &call)
             .await?
@@ -73,6 +92,7 @@ impl TemporaryOps for Mysql {
         {
             return Ok(());
         }
+        open_without_trace(&mut session, &call, &memory_tables).await?;
         Ok(session.run(&call, START_REPLAY).await?)
     }
 

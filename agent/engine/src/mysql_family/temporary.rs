@@ -28,7 +28,8 @@ const REPLAY_SERVER_ID: u32 = u32::MAX;
 /// Reads every row of every table, including large values. Returns the number of tables.
 pub(crate) async fn read_all_tables(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
     let mut tables = sql.rows(call, TABLES).await?;
-    tables.retain(|table| Storage::from_catalog_row(table) != Storage::External);
+    // A MEMORY table is empty, and opening it would log a transaction that the primary lacks.
+    tables.retain(|table| Storage::from_catalog_row(table) != Storage::External && table.text("ENGINE") != "MEMORY");
     for table in &tables {
         let name = format!("{}.{}", identifier(table.text("db")), identifier(table.text("name")));
         let rows = sql.rows(call, &format!("CHECKSUM TABLE {name} EXTENDED; SHOW WARNINGS")).await?;
@@ -54,10 +55,20 @@ pub(crate) async fn test_write(sql: &mut Session, call: &Call, enable_writes: &s
     Ok(sql.run(call, &format!("DROP DATABASE {TRIAL_DB}")).await?)
 }
 
-/// The users' MEMORY tables.
-pub(crate) async fn memory_tables(sql: &mut Session, call: &Call) -> Result<Vec<String>, EngineError> {
+/// The binlog changes MEMORY rows that no base backup has, so the applier must ignore missing rows. A table filter would skip those
+/// tables' DDL too. `variable` is the server's name for the applier's mode. Returns the tables' quoted names.
+pub(crate) async fn tolerate_memory_tables(sql: &mut Session, call: &Call, variable: &str) -> Result<Vec<String>, EngineError> {
+    let tables = memory_tables(sql, call).await?;
+    if !tables.is_empty() {
+        sql.run(call, &format!("SET GLOBAL {variable} = IDEMPOTENT")).await?;
+    }
+    Ok(tables.iter().map(|(database, name)| format!("{}.{}", identifier(database), identifier(name))).collect())
+}
+
+/// The databases and names of the users' MEMORY tables.
+async fn memory_tables(sql: &mut Session, call: &Call) -> Result<Vec<(String, String)>, EngineError> {
     let tables = sql.rows(call, &format!("{TABLES} AND ENGINE = 'MEMORY'")).await?;
-    Ok(tables.iter().map(|table| format!("{}.{}", table.text("db"), table.text("name"))).collect())
+    Ok(tables.iter().map(|table| (table.text("db").to_owned(), table.text("name").to_owned())).collect())
 }
 
 /// Lists what needs attention in restored data: see [`crate::TemporaryOps::hand_over`]. The session must write no binlog.
@@ -79,7 +90,10 @@ pub(crate) async fn review_restored(
         notes.push(format!("a prepared XA transaction holds its locks. End it: XA COMMIT {xid} or XA ROLLBACK {xid}"));
     }
     notes.extend(
-        memory_tables(sql, call).await?.iter().map(|table| format!("{table} is a MEMORY table, so its rows are not restored")),
+        memory_tables(sql, call)
+            .await?
+            .iter()
+            .map(|(database, name)| format!("{database}.{name} is a MEMORY table, so its rows are not restored")),
     );
     notes.extend(events::review_restored(sql, call, handover).await?);
     Ok(notes)
