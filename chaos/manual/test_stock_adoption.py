@@ -40,7 +40,8 @@ def configure(text):
     run("db1", f"systemctl reset-failed; systemctl restart {OLD_UNIT}")
 
 
-def remove_regent():
+def undo():
+    run("db1", "systemctl stop 'regent-*'; regent adopt --undo --only-primary")
     run("db1", "rm -rf /var/lib/regent /run/regent /etc/regent /etc/systemd/system/regent-*.service.d")
 
 
@@ -51,8 +52,7 @@ def test_every_change_is_reported(template):
     report = run("db1", INIT)
     after = as_pairs(run("db1", f"{CLIENT} <<<{shlex.quote(SETTINGS)}"))
     assert run("db1", f"{CLIENT} <<<{shlex.quote(PROBES)}") == probes
-    run("db1", "systemctl stop 'regent-*'; regent adopt --undo --only-primary")
-    remove_regent()
+    undo()
 
     page = (DOCS / "reference/differences.md").read_text()
     known = re.findall(r"`([^`\n]+)`", page[page.index("## Values that only Regent needs") :])
@@ -69,6 +69,15 @@ def test_a_server_that_would_not_start_is_not_stopped():
     server = run("db1", f"rm -r /var/log/gone; systemctl show -P MainPID {OLD_UNIT}")
     run("db1", f"! {INIT}", "…would not start…/var/log/gone/slow.log…")
     assert run("db1", f"test ! -e /etc/regent; systemctl show -P MainPID {OLD_UNIT}") == server
+
+
+@pytest.mark.engines("mysql")
+def test_a_routine_keeps_its_temporary_memory_table():
+    configure("")
+    as_local_superuser("db1", "CREATE PROCEDURE shop.scratch() CREATE TEMPORARY TABLE shop.t (n int) ENGINE=MEMORY")
+    run("db1", INIT, "…MyISAM and MEMORY stay allowed, for shop.scratch…")
+    run("db1", f"{CLIENT} <<<'CALL shop.scratch(); SHOW CREATE TABLE shop.t'", "…ENGINE=MEMORY…")
+    undo()
 
 
 def test_the_old_server_returns_if_the_member_does_not_start():

@@ -31,10 +31,16 @@ fn build_report(kind: EngineKind, facts: &Facts, options: &[String]) -> Prefligh
         "parameters changed at runtime are not migrated",
         "add them to `database.server_settings` to keep them",
     ));
-    let is_path =
-        |(name, value): &(&String, &String)| value.starts_with('/') && ["ssl_", "key"].iter().any(|part| name.contains(part));
+    let is_path = |(_, value): &(&String, &String)| {
+        value.starts_with('/') && !std::path::Path::new(value).starts_with(facts.variable("datadir"))
+    };
     let files: Vec<String> = settings.kept.iter().filter(is_path).map(|(name, value)| format!("{name}={value}")).collect();
-    findings.extend(Finding::for_objects(false, &files, "every member needs these files", "copy them there before it starts"));
+    findings.extend(Finding::for_objects(
+        false,
+        &files,
+        "every member needs these paths",
+        "create or copy them there before it starts",
+    ));
     let summary = format!(
         "{} databases with {} tables, {} accounts",
         facts.databases.len(),

@@ -7,7 +7,8 @@ use regent_core::server_settings::{canonical_name, parse_size, variable_name, wi
 
 use super::family_facts::Facts;
 use super::family_settings::{Settings, is_host_specific};
-use super::{Finding, is_managed};
+use super::{Finding, is_managed, short_list};
+use crate::mysql::settings::DISABLED_ENGINES;
 use crate::mysql_family::plugins::{INSTRUMENTS, PLUGINS};
 use crate::{mariadb, mysql};
 
@@ -29,6 +30,8 @@ const MYSQL_KEPT: [&str; 7] = [
 /// Regent sets these on its command line, but the agent changes them or they are only a file's name.
 const UNCOMPARED: [&str; 7] =
     ["event_scheduler", "log_bin", "offline_mode", "read_only", "relay_log", "skip_replica_start", "super_read_only"];
+/// These are carried over, but not always unchanged.
+const ADAPTED: [&str; 3] = ["default_storage_engine", DISABLED_ENGINES, "sql_mode"];
 const PERFORMANCE_SCHEMA: &str = "performance_schema_";
 /// These plugins are loaded by Regent, or by the server itself.
 const OWN_PLUGINS: [&str; 4] = ["clone", "keyring", "mysqlx", "rpl_semi_sync"];
@@ -51,7 +54,13 @@ pub(super) fn complete(kind: EngineKind, facts: &Facts, options: &[String], sett
         list("these options are not migrated", dropped, "set those that you need with `regentctl config set`"),
         list("these values change", changes(kind, facts, settings), "docs/reference/differences.md gives the reasons"),
     ];
-    findings.into_iter().flatten().collect()
+    let allowed = settings.kept.contains_key(DISABLED_ENGINES).then(|| {
+        let users =
+            if facts.engine_users.is_empty() { "default_tmp_storage_engine".to_owned() } else { short_list(&facts.engine_users) };
+        let remedy = "create no permanent tables with them, because clones and backups lack their rows";
+        Finding::warning(format!("MyISAM and MEMORY stay allowed, for {users}"), remedy)
+    });
+    findings.into_iter().flatten().chain(allowed).collect()
 }
 
 /// Returns the name of an option that loses its effect.
@@ -64,7 +73,7 @@ fn keep(kind: EngineKind, facts: &Facts, option: &str, settings: &mut Settings) 
     if is_covered || is_managed(kind, &name) {
         return None;
     }
-    if starts_with_one(bare, PLAIN_OPTIONS) {
+    if starts_with_one(bare, PLAIN_OPTIONS) || name.starts_with("maximum_") {
         // It keeps its prefix `loose`, because this version of the server may not know it.
         let given = canonical_name(given);
         let earlier = settings.kept.get(&given).filter(|_| name == INSTRUMENTS).map(|earlier| format!("{earlier};"));
@@ -125,9 +134,9 @@ fn changes(kind: EngineKind, facts: &Facts, settings: &Settings) -> Vec<String> 
     let is_compared =
         |name: &str| !settings.kept.contains_key(name) && !UNCOMPARED.contains(&name) && !name.starts_with("rpl_semi_sync");
     let own = regents_values(kind).filter(|(name, _)| is_compared(name));
-    let mode = settings.kept.get("sql_mode").map(|mode| ("sql_mode".to_owned(), mode.as_str()));
+    let adapted = ADAPTED.iter().filter_map(|name| Some(((*name).to_owned(), settings.kept.get(*name)?.as_str())));
     let (mut changes, mut shrinks_schema) = (Vec::new(), false);
-    for (name, new) in mode.into_iter().chain(own.map(|(name, value)| (name, value as &str))) {
+    for (name, new) in adapted.chain(own.map(|(name, value)| (name, value as &str))) {
         match facts.variables.get(&name).filter(|old| !is_equal(old, new)) {
             Some(_) if name.starts_with(PERFORMANCE_SCHEMA) => shrinks_schema = true,
             Some(old) => changes.push(format!("{name} from '{old}' to '{new}'")),

@@ -104,13 +104,12 @@ impl Settings {
         for name in ALWAYS_KEPT_VARIABLES {
             if let Some(value) = facts.variables.get(name) {
                 settings.kept.remove(&format!("loose_{name}"));
+                settings.transient.retain(|entry| !entry.starts_with(&format!("{name}=")));
                 settings.kept.insert(name.to_owned(), value.clone());
             }
         }
-        if let Some(mode) = settings.kept.get_mut("sql_mode").filter(|_| kind == EngineKind::Mysql) {
-            // Otherwise `CREATE TEMPORARY TABLE … ENGINE=MEMORY` would fail. The server lists the parts of `TRADITIONAL` too.
-            let flags = mode.split(',').filter(|flag| !["NO_ENGINE_SUBSTITUTION", "TRADITIONAL"].contains(flag));
-            *mode = Vec::from_iter(flags).join(",");
+        if kind == EngineKind::Mysql {
+            settings.keep_temporary_tables_working(facts);
         }
         if !facts.is_on("log_bin") {
             // Without a binlog the old value was unused, so drop it. MariaDB's default would keep binlogs until the disk is full.
@@ -132,6 +131,21 @@ impl Settings {
                 .insert(if kind == EngineKind::Mariadb { "plugin_load_add" } else { "early_plugin_load" }.to_owned(), libraries);
         }
         settings
+    }
+
+    /// A stored program has its own `sql_mode`, and a disabled default has no substitute. So these need the engines themselves.
+    fn keep_temporary_tables_working(&mut self, facts: &Facts) {
+        let is_other = |variable: &str| !matches!(facts.variable(variable), "" | "InnoDB");
+        if is_other("default_storage_engine") {
+            self.kept.insert("default_storage_engine".to_owned(), "InnoDB".to_owned());
+        }
+        if !facts.engine_users.is_empty() || is_other("default_tmp_storage_engine") {
+            self.kept.insert(DISABLED_ENGINES.to_owned(), "ARCHIVE,MERGE,FEDERATED,BLACKHOLE,ROCKSDB,TOKUDB".to_owned());
+        } else if let Some(mode) = self.kept.get_mut("sql_mode") {
+            // The server lists the parts of `TRADITIONAL` too.
+            let flags = mode.split(',').filter(|flag| !["NO_ENGINE_SUBSTITUTION", "TRADITIONAL"].contains(flag));
+            *mode = Vec::from_iter(flags).join(",");
+        }
     }
 }
 
