@@ -158,7 +158,10 @@ refused "it may not create a ServiceAccount token Secret" "for applications and 
 allowed "it copies a repository's credentials" as "$keeper" POST "$core/secrets?$dry" "$(thing v1 Secret more ',"type":"Opaque"')"
 refused "it creates volumes only from snapshots" "its own objects only" as "$keeper" POST "$core/persistentvolumeclaims?$dry" "$(thing v1 PersistentVolumeClaim more "$claim")"
 allowed "it annotates a volume with its data version" patch "$keeper" "$core/persistentvolumeclaims/data-shop-0" '{"metadata":{"annotations":{"regent.dev/data":"mysql 8.4"}}}'
-refused "and marks it in no other way" "its own objects only" patch "$keeper" "$core/persistentvolumeclaims/data-shop-0" '{"metadata":{"annotations":{"a":"b"}}}'
+allowed "and with a user's keys" patch "$keeper" "$core/persistentvolumeclaims/data-shop-0" '{"metadata":{"labels":{"a":"b"}}}'
+for own in '"annotations":{"pv.kubernetes.io/bind-completed":"no"}' '"labels":{"regent.dev/cluster":"other"}'; do
+  refused "but not with $own" "its own objects only" patch "$keeper" "$core/persistentvolumeclaims/data-shop-0" "{\"metadata\":{$own}}"
+done
 for reach in '.volumes = [{ name: "x", hostPath: { path: "/" } }]' '.hostPID = true' '.containers[0].securityContext.privileged = true' \
   '.containers[0].securityContext.capabilities.add = ["SYS_ADMIN"]'; do
   refused "no pod that it makes has $reach" "reaches its node" as "$keeper" POST "$sets?$dry" "$(thing apps/v1 StatefulSet more "$set" | jq -c ".spec.template.spec |= ($reach)")"

@@ -16,7 +16,8 @@ use crate::{mariadb, mysql};
 const PLAIN_OPTIONS: &str = "character_set_client_handshake log_short_format old_style_user_limits performance_schema_consumer_ \
     performance_schema_instrument safe_user_create symbolic_links sysdate_is_now";
 /// Their effect is carried over in another way, or they concern only the old process.
-const COVERED_OPTIONS: &str = "ansi default_time_zone defaults_ early_plugin_load expire_logs_days ledir mysqlx nice plugin_load provider_ replica_start syslog tx_isolation";
+const COVERED_OPTIONS: &str = "ansi default_time_zone defaults_ early_plugin_load expire_logs_days ledir mysqlx nice \
+    plugin_load provider_ replica_start syslog tx_isolation";
 /// Regent's defaults for these suit a new, small server, whose binlog nobody reads yet.
 const MYSQL_KEPT: [&str; 7] = [
     "binlog_transaction_compression",
