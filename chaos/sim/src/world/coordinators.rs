@@ -73,24 +73,27 @@ impl World {
             self.schedule(MS, move |world| world.step_coordinator(node, incarnation, term, input));
             return;
         }
-        let delivered = Rc::new(Cell::new(!matches!(order, Order::Demote { .. })));
-        let (flag, ballot) = (Rc::clone(&delivered), order.ballot());
+        let is_demotion = matches!(order, Order::Demote { .. });
+        let delivered = Rc::new(Cell::new(false));
+        let flag = Rc::clone(&delivered);
         self.send(node, to, move |world| {
-            flag.set(true);
+            flag.set(flag.get() || world.nodes[to].agent.is_some());
             world.receive_order(to, reply_to, order.clone());
         });
         // Other orders are repeated anyway.
-        if !delivered.get() {
+        if is_demotion {
+            let fail_call = move |world: &mut World| {
+                let input = Input::Answered { from: super::id_of(to), ballot: reply_to.ballot, answer: None };
+                world.step_coordinator(node, incarnation, term, input);
+            };
             self.schedule(BROKEN_CONNECTION_TIMEOUT, move |world| {
                 if !delivered.get() {
-                    world.step_coordinator(
-                        node,
-                        incarnation,
-                        term,
-                        Input::Answered { from: super::id_of(to), ballot, answer: None },
-                    );
+                    fail_call(world);
                 }
             });
+            // The agent's call has this deadline, also if only the answer is lost. After an answer it changes nothing.
+            let deadline = self.raft.newest_state().settings.slow_step_timeout();
+            self.schedule(deadline.as_micros().try_into().unwrap_or(u64::MAX), fail_call);
         }
     }
 

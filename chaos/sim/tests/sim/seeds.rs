@@ -45,6 +45,12 @@ fn a_primary_whose_agent_died_in_a_demotion_does_not_stay_read_only() {
     assert_eq!(run(Options::from_seed(1_000_631)).violation, None, "regent-sim --seed 1000631 --trace");
 }
 
+/// The order reached a host whose agent was down, and a one-way partition dropped the refusal.
+#[test]
+fn switchover_repeats_a_demotion_whose_answer_is_lost() {
+    assert_eq!(run(Options::from_seed(297_365_600)).violation, None, "regent-sim --seed 297365600 --trace");
+}
+
 /// A MariaDB replica's server kept receiving and acknowledging rows while its agent was down and the same primary was promoted
 /// again. A later failover once mistook those rows for leftovers of an old epoch, and promoted a member that lacked them.
 #[test]
