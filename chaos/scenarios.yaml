@@ -450,7 +450,7 @@ rows:
     run: chaos/data/run.sh $ENGINE test_isolation.py
   - name: data/hazards
     needs: [root, micromamba]
-    seconds: 180
+    seconds: 270
     run: chaos/data/run.sh $ENGINE test_hazards.py
   - name: data/released
     needs: [root, micromamba]

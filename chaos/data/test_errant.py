@@ -129,6 +129,3 @@ def test_an_allowed_memory_table_costs_neither_a_reclone_nor_the_backups():
         converge(shop)
         shop.back_up()
         assert clones(shop) == before
-        shop.db.sql("INSERT INTO t TABLE mem; DELETE FROM mem")
-        shop.restore(f"--at={shop.archived()}", "--only=app.t", "--as=copy")
-        assert shop.db.sql("SELECT max(id) FROM copy.t") == "700"

@@ -10,7 +10,6 @@ from judge import assert_same, contents
 from machine import ENGINE, POSTGRES
 
 postgres = pytest.mark.engines("postgres")
-mariadb = pytest.mark.engines("mariadb")
 family = pytest.mark.engines("mysql", "mariadb")
 
 
@@ -67,15 +66,39 @@ def test_the_target_is_the_commit_time_whatever_a_session_claims(cluster):
     assert db.lines("SELECT w FROM at_target.timed") == ["good"] * 3
 
 
-@mariadb
-def test_a_memory_table_does_not_block_the_replay(cluster, new):
-    db = cluster.db
-    db.sql("CREATE TABLE mem (id INT PRIMARY KEY, x INT) ENGINE = MEMORY; INSERT INTO mem VALUES (1, 1), (2, 2)")
-    cluster.back_up()
-    db.sql("UPDATE mem SET x = 3; DELETE FROM mem WHERE id = 2; CREATE TABLE kept SELECT x FROM mem")
-    assert "app.mem is a MEMORY table" in new.restore_from(cluster, f"--at={cluster.archived()}")
-    assert new.start().db.sql("SELECT x FROM kept") == "3"
-    db.sql("DROP TABLE mem")
+@pytest.fixture
+def with_memory_table():
+    with Cluster() as cluster:
+        cluster.database["server_settings"] = {"disabled_storage_engines": "FEDERATED"} if ENGINE == "mysql" else {}
+        cluster.start().db.sql(
+            "CREATE TABLE mem (id INT PRIMARY KEY, x INT) ENGINE = MEMORY; INSERT INTO mem VALUES (1, 1), (2, 2); "
+            "CREATE TABLE t (id serial PRIMARY KEY, x INT)"
+        )
+        cluster.wait_for_base()
+        cluster.back_up()
+        yield cluster
+
+
+@family
+def test_a_memory_table_does_not_block_the_replay(with_memory_table):
+    cluster, db, inserts = with_memory_table, with_memory_table.db, "INSERT INTO t (x) VALUES (7);" * 200
+    db.sql(f"{inserts} UPDATE mem SET x = 3; {inserts} DELETE FROM mem WHERE id = 2; INSERT INTO t (x) SELECT x FROM mem")
+    db.sql("ALTER TABLE mem ENGINE = InnoDB; UPDATE mem SET x = 4")
+    output = cluster.restore(f"--at={cluster.archived()}", "--only=app.t", "--as=copy")
+    assert re.search("MEMORY table app.mem that no backup has.*app.mem was a MEMORY table", output, re.DOTALL)
+    assert db.sql("SELECT * FROM copy.t") == db.sql("SELECT * FROM t")
+
+
+@family
+def test_a_memory_table_does_not_hide_a_missing_row_of_another(with_memory_table):
+    cluster, admin = with_memory_table, with_memory_table.first.admin()
+    at = cluster.archived()
+    admin.sql("SET sql_log_bin = 0; INSERT INTO t VALUES (1, 1); SET sql_log_bin = 1; UPDATE t SET x = 2")
+    with pytest.raises(Failed, match=r"cannot be replayed.*app.t;"):
+        cluster.restore(f"--at={cluster.archived()}", "--only=app.t", "--as=copy")
+    with Cluster(backups=False) as new:
+        new.database = cluster.database
+        assert "app.mem is a MEMORY table" in new.restore_from(cluster, f"--at={at}")
 
 
 @family

@@ -106,6 +106,17 @@ pub trait TemporaryOps: Send + Sync {
         Err(EngineError::unsupported("skip a transaction"))
     }
 
+    /// The databases and names of the users' MEMORY tables, whose rows no base backup has.
+    async fn memory_tables(&self, _deadline: Duration) -> Result<Vec<(String, String)>, EngineError> {
+        Ok(Vec::new())
+    }
+
+    /// Makes a stopped replay ignore missing and duplicate rows from now on, in all tables. [`TemporaryOps::begin`] then repeats the
+    /// failed transaction.
+    async fn ignore_row_conflicts(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::unsupported("ignore missing rows"))
+    }
+
     /// Ends the replay of the log up to `end`, and clears the replication source, log retention and archive status from before
     /// the restore. Later writes cannot be confused with anything archived before.
     #[released_as(finish)]

@@ -1,11 +1,13 @@
 //! Replays archived WAL or binlog on a temporary server up to the recovery target, and verifies the position reached.
 
+mod memory_tables;
 mod watch;
 
 use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use memory_tables::MemoryTables;
 use regent_archive::restore::check_position;
 use regent_archive::{Log, Progress, replay as log_files};
 use regent_core::{EngineKind, Position};
@@ -144,22 +146,38 @@ impl Replay<'_> {
         ops: &dyn TemporaryOps,
         skipped: &mut Vec<FailedTransaction>,
     ) -> anyhow::Result<Position> {
-        let (engine, mut result) = (server.engine().kind(), self.start_and_replay(server, ops).await);
-        loop {
-            let Err(error) = result else { return Ok(result?) };
+        let (engine, mut in_base, mut checks_rows) = (server.engine().kind(), MemoryTables::default(), true);
+        let mut result = self.start_and_replay(server, ops, &mut in_base).await;
+        // The checks end once and each transaction is skipped once, so the loop ends.
+        while let Err(error) = result {
             let Some(failed) = failed_transaction(server).await else { return Err(error.into()) };
-            // Each is skipped once, so the loop ends.
-            if engine == EngineKind::Postgres || !self.skippable.contains(&failed.id) || skipped.contains(&failed) {
+            // A renamed table is only in the present list, and a converted one only in the first.
+            let warning = in_base.conflict_warning(&failed).or(list_memory_tables(ops).await?.conflict_warning(&failed));
+            if let Some(warning) = warning.filter(|_| std::mem::take(&mut checks_rows)) {
+                ops.ignore_row_conflicts(REQUEST_TIMEOUT).await?;
+                println!("{warning}");
+            } else if engine != EngineKind::Postgres && self.skippable.contains(&failed.id) && !skipped.contains(&failed) {
+                ops.skip_transaction(&failed.id, REQUEST_TIMEOUT).await?;
+                println!("{}", skip_warning(&failed));
+                skipped.push(failed);
+            } else {
                 bail!(ReplayStopped { failed, engine, follows_skip: !skipped.is_empty() });
             }
-            ops.skip_transaction(&failed.id, REQUEST_TIMEOUT).await?;
-            println!("{}", skip_warning(&failed));
-            skipped.push(failed);
             result = await_replay(server, ops, (self.base, &self.log.reaches)).await;
         }
+        if !in_base.0.is_empty() {
+            in_base.conversion_warnings(&list_memory_tables(ops).await?).iter().for_each(|warning| println!("{warning}"));
+        }
+        Ok(result?)
     }
 
-    async fn start_and_replay(&self, server: &TemporaryServer, ops: &dyn TemporaryOps) -> Result<Position, EngineError> {
+    /// Sets `in_base` to the MEMORY tables from before the replay.
+    async fn start_and_replay(
+        &self,
+        server: &TemporaryServer,
+        ops: &dyn TemporaryOps,
+        in_base: &mut MemoryTables,
+    ) -> Result<Position, EngineError> {
         let (engine, mut attempt) = (server.engine(), 0);
         loop {
             attempt += 1;
@@ -178,7 +196,10 @@ impl Replay<'_> {
                 _ => {}
             }
             let result = match self.start_server(server, PasswordReset { start, after }).await {
-                Ok(_) => await_replay(server, ops, (self.base, &self.log.reaches)).await,
+                Ok(_) => {
+                    *in_base = list_memory_tables(ops).await?;
+                    await_replay(server, ops, (self.base, &self.log.reaches)).await
+                }
                 Err(error) => Err(error),
             };
             match result {
@@ -200,6 +221,10 @@ impl Replay<'_> {
             OnInterrupt::Resume => start().await,
         }
     }
+}
+
+async fn list_memory_tables(ops: &dyn TemporaryOps) -> Result<MemoryTables, EngineError> {
+    ops.memory_tables(FINISH_TIMEOUT).await.map(MemoryTables)
 }
 
 /// The transaction at which a failed replay has stopped, if the transaction is at fault.

@@ -63,7 +63,6 @@ impl TemporaryOps for Mariadb {
             let set_gtids = format!("SET GLOBAL gtid_binlog_state={}", literal(&state.slave_pos));
             sql.run(&call.within(SQL_TIMEOUT), &set_gtids).await?;
         }
-        temporary::tolerate_memory_tables(&mut sql, &call, "slave_exec_mode").await?;
         // After a skipped transaction the relay logs are attached already, and the first ones are purged.
         if state.channel.is_none_or(|channel| channel.applier_errno == 0) {
             sql.run(&call.within(SQL_TIMEOUT), ATTACH_RELAY_LOGS).await?;
@@ -74,6 +73,16 @@ impl TemporaryOps for Mariadb {
     async fn skip_transaction(&self, gtid: &str, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("skip a transaction", deadline);
         relay::skip(&mut *self.control(&call).await?, &call, gtid).await
+    }
+
+    async fn memory_tables(&self, deadline: Duration) -> Result<Vec<(String, String)>, EngineError> {
+        let call = Call::new("list the MEMORY tables", deadline);
+        temporary::memory_tables(&mut *self.control(&call).await?, &call).await
+    }
+
+    async fn ignore_row_conflicts(&self, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("ignore missing rows", deadline);
+        Ok(self.control(&call).await?.run(&call, "SET GLOBAL slave_exec_mode = IDEMPOTENT").await?)
     }
 
     async fn replay_progress(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {

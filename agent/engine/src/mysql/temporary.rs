@@ -13,7 +13,7 @@ use super::Mysql;
 use super::state::State;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::mysql_family::session::{Call, Session, literal};
+use crate::mysql_family::session::{Call, Session, identifier, literal};
 use crate::mysql_family::temporary;
 use crate::temporary::{Handover, ReplayProgress, TemporaryOps};
 use crate::types::Donor;
@@ -34,13 +34,14 @@ const IDLE_SQL: &str = "SELECT COUNT(*) AS idle FROM performance_schema.threads 
 const ENABLE_WRITES: &str = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF";
 
 /// The server logs a transaction of its own when it first opens a MEMORY table, which would put it past the recovery target.
-async fn open_without_trace(session: &mut Session, call: &Call, memory_tables: &[String]) -> Result<(), EngineError> {
+async fn open_memory_tables(session: &mut Session, call: &Call) -> Result<(), EngineError> {
+    let memory_tables = temporary::memory_tables(session, call).await?;
     if memory_tables.is_empty() {
         return Ok(());
     }
     let before = session.row(call, "SELECT @@GLOBAL.gtid_executed").await?.unwrap_or_default();
-    for table in memory_tables {
-        session.run(call, &format!("SELECT 1 FROM {table} LIMIT 0")).await?;
+    for (database, name) in &memory_tables {
+        session.run(call, &format!("SELECT 1 FROM {}.{} LIMIT 0", identifier(database), identifier(name))).await?;
     }
     match session.run(call, "RESET BINARY LOGS AND GTIDS").await {
         Err(failed) if failed.number == SYNTAX_ERROR => session.run(call, "RESET MASTER").await?,
@@ -83,7 +84,6 @@ impl TemporaryOps for Mysql {
     async fn begin(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("begin to apply the binlog", deadline);
         let mut session = self.unlogged.lock(&call).await?;
-        let memory_tables = temporary::tolerate_memory_tables(&mut session, &call, "replica_exec_mode").await?;
         // After a skipped transaction the applier runs already, and has purged the first relay logs.
         if State::read(&mut session, &call)
             .await?
@@ -92,12 +92,23 @@ impl TemporaryOps for Mysql {
         {
             return Ok(());
         }
-        open_without_trace(&mut session, &call, &memory_tables).await?;
+        open_memory_tables(&mut session, &call).await?;
         Ok(session.run(&call, START_REPLAY).await?)
     }
 
     async fn skip_transaction(&self, gtid: &str, deadline: Duration) -> Result<(), EngineError> {
         self.commit_empty_and_resume(gtid, &Call::new("skip a transaction", deadline)).await
+    }
+
+    async fn memory_tables(&self, deadline: Duration) -> Result<Vec<(String, String)>, EngineError> {
+        let call = Call::new("list the MEMORY tables", deadline);
+        temporary::memory_tables(&mut *self.unlogged.lock(&call).await?, &call).await
+    }
+
+    async fn ignore_row_conflicts(&self, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("ignore missing rows", deadline);
+        let resume = "STOP REPLICA; SET GLOBAL replica_exec_mode = IDEMPOTENT; START REPLICA SQL_THREAD";
+        Ok(self.unlogged.lock(&call).await?.run(&call, resume).await?)
     }
 
     async fn replay_progress(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {

@@ -55,18 +55,8 @@ pub(crate) async fn test_write(sql: &mut Session, call: &Call, enable_writes: &s
     Ok(sql.run(call, &format!("DROP DATABASE {TRIAL_DB}")).await?)
 }
 
-/// The binlog changes MEMORY rows that no base backup has, so the applier must ignore missing rows. A table filter would skip those
-/// tables' DDL too. `variable` is the server's name for the applier's mode. Returns the tables' quoted names.
-pub(crate) async fn tolerate_memory_tables(sql: &mut Session, call: &Call, variable: &str) -> Result<Vec<String>, EngineError> {
-    let tables = memory_tables(sql, call).await?;
-    if !tables.is_empty() {
-        sql.run(call, &format!("SET GLOBAL {variable} = IDEMPOTENT")).await?;
-    }
-    Ok(tables.iter().map(|(database, name)| format!("{}.{}", identifier(database), identifier(name))).collect())
-}
-
 /// The databases and names of the users' MEMORY tables.
-async fn memory_tables(sql: &mut Session, call: &Call) -> Result<Vec<(String, String)>, EngineError> {
+pub(crate) async fn memory_tables(sql: &mut Session, call: &Call) -> Result<Vec<(String, String)>, EngineError> {
     let tables = sql.rows(call, &format!("{TABLES} AND ENGINE = 'MEMORY'")).await?;
     Ok(tables.iter().map(|table| (table.text("db").to_owned(), table.text("name").to_owned())).collect())
 }
@@ -89,12 +79,9 @@ pub(crate) async fn review_restored(
         };
         notes.push(format!("a prepared XA transaction holds its locks. End it: XA COMMIT {xid} or XA ROLLBACK {xid}"));
     }
-    notes.extend(
-        memory_tables(sql, call)
-            .await?
-            .iter()
-            .map(|(database, name)| format!("{database}.{name} is a MEMORY table, so its rows are not restored")),
-    );
+    for (database, name) in memory_tables(sql, call).await? {
+        notes.push(format!("{database}.{name} is a MEMORY table, so its rows are not restored"));
+    }
     notes.extend(events::review_restored(sql, call, handover).await?);
     Ok(notes)
 }
