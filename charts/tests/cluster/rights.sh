@@ -37,6 +37,10 @@ controller_request() {
     statefulsets/get) as "$owner" GET "/apis/apps/v1/namespaces/$databases/statefulsets/c" ;;
     statefulsets/list) as "$owner" GET "/apis/apps/v1/statefulsets?limit=1" ;;
     statefulsets/watch) as "$owner" GET "/apis/apps/v1/statefulsets?watch=1&timeoutSeconds=1" ;;
+    # The CRD may be missing.
+    databases/get) as "$owner" POST "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews" \
+      '{"apiVersion":"authorization.k8s.io/v1","kind":"SelfSubjectAccessReview","spec":{"resourceAttributes":{"verb":"get","group":"regent.dev","resource":"databases"}}}' |
+      jq -e 'if .status.allowed then . else error("forbidden") end' ;;
     services/get) as "$owner" GET "$core/services/c-primary" ;;
     services/list) as "$owner" GET "/api/v1/services?limit=1" ;;
     services/watch) as "$owner" GET "/api/v1/services?watch=1&timeoutSeconds=1" ;;

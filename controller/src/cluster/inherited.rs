@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use kube::ResourceExt as _;
+use kube::api::{Api, DynamicObject};
+use kube::core::{ApiResource, GroupVersionKind};
+use kube::{Client, ResourceExt as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::objects::{Kind, Object};
+use crate::client::{ApiError, call};
 
-/// The annotation of a StatefulSet from which the cluster controller learns them.
+/// This annotation of a StatefulSet makes the cluster controller read them from the Database, at first and after each change.
 const ANNOTATION: &str = "regent.dev/inherited-metadata";
 /// Keys in these domains select pods, bind volumes and configure load balancers.
 const RESERVED_DOMAINS: [&str; 3] = ["k8s.io", "kubernetes.io", "regent.dev"];
@@ -45,9 +48,23 @@ fn check_key(key: &str) -> Result<(), String> {
 }
 
 impl InheritedMetadata {
-    pub(crate) fn of(set: &StatefulSet) -> Self {
-        let found: Option<Self> = set.annotations().get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
-        found.filter(|found| found.check().is_ok()).unwrap_or_default()
+    /// The annotation's value is not used: who may edit a StatefulSet may not annotate a Service or a Secret.
+    pub(crate) async fn of(client: &Client, set: &StatefulSet) -> Result<Self, ApiError> {
+        if !set.annotations().contains_key(ANNOTATION) {
+            return Ok(Self::default());
+        }
+        let (namespace, name) = (set.namespace().unwrap_or_default(), set.name_any());
+        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("regent.dev", "v1alpha1", "Database"));
+        let api = Api::<DynamicObject>::namespaced_with(client.clone(), &namespace, &resource);
+        let database = call(format!("read Database {namespace}/{name}"), api.get_opt(&name)).await?;
+        let data = database.map(|database| database.data).unwrap_or_default();
+        let field = |part: &str| Self::deserialize(&data[part]["inheritedMetadata"]).unwrap_or_default();
+        Ok(field("spec").or_if_invalid(&field("status")).clone())
+    }
+
+    /// The value in force: an invalid one changes nothing.
+    pub(crate) fn or_if_invalid<'a>(&'a self, previous: &'a Self) -> &'a Self {
+        if self.check().is_ok() { self } else { previous }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -87,10 +87,7 @@ impl Reconciler {
         };
         let mut notes = Vec::new();
         let result = match Blueprint::of(&set, KNOWN) {
-            Ok(Some(blueprint)) => {
-                let objects = Objects::new(self.client.clone(), &blueprint.namespace).inheriting(InheritedMetadata::of(&set));
-                self.run(&objects, &blueprint, depth, &mut notes).await
-            }
+            Ok(Some(blueprint)) => self.run(&set, &blueprint, depth, &mut notes).await,
             Ok(None) => {
                 notes.extend(advice::label_warning(&set));
                 Ok(None)
@@ -115,11 +112,13 @@ impl Reconciler {
 
     async fn run(
         &self,
-        objects: &Objects,
+        set: &StatefulSet,
         blueprint: &Blueprint,
         depth: Depth,
         notes: &mut Vec<Note>,
     ) -> Result<Requeue, ReconcileError> {
+        let inherited = InheritedMetadata::of(&self.client, set).await?;
+        let objects = &Objects::new(self.client.clone(), &blueprint.namespace).inheriting(inherited);
         if depth == Depth::Objects {
             match self.apply_objects(objects, blueprint, notes).await? {
                 ApplyOutcome::Done => {}

@@ -319,3 +319,14 @@ async fn orphans_that_cannot_be_adopted_are_reported_and_do_not_block_reconcilin
     let message = world.wait_for_event("db", "Orphans").await;
     assert!(message.contains("Service db-primary") && !message.contains("db-routers"), "{message}");
 }
+
+#[tokio::test]
+async fn editor_of_a_stateful_set_cannot_label_its_objects() {
+    let Some(world) = world().await else { return };
+    let mut manifest = stateful_set_manifest("db");
+    manifest["metadata"]["annotations"]["regent.dev/inherited-metadata"] = json!(r#"{"labels": {"publish": "yes"}}"#);
+    world.create_stateful_set(manifest).await;
+    world.reconciler().reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
+    let secret = world.api::<Secret>().get("db-regent").await.unwrap();
+    assert_eq!(secret.metadata.labels.unwrap().get("publish"), None);
+}

@@ -18,9 +18,8 @@ use crate::names;
 const PODS_KEY: &str = "pod metadata";
 const CLAIMS_KEY: &str = "claim metadata";
 
-/// The value in force: an invalid one changes nothing.
 pub(in crate::database) fn effective<'a>(spec: &'a PlatformSpec, status: &'a PlatformStatus) -> &'a InheritedMetadata {
-    if spec.inherited_metadata.check().is_ok() { &spec.inherited_metadata } else { &status.inherited_metadata }
+    spec.inherited_metadata.or_if_invalid(&status.inherited_metadata)
 }
 
 fn carried(database: &Database, key: &str) -> InheritedMetadata {
