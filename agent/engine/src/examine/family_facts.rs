@@ -56,8 +56,10 @@ pub(super) struct Facts {
     pub(super) table_count: u64,
     /// Table names, each with its storage engine.
     pub(super) non_innodb_tables: Vec<String>,
-    /// Stored programs that ask for MyISAM or MEMORY, usually for a temporary table (MySQL).
-    pub(super) engine_users: Vec<String>,
+    /// Stored programs that ask for MEMORY, usually for a temporary table (MySQL).
+    pub(super) memory_users: Vec<String>,
+    /// Those that ask for MyISAM, and accept no substitute.
+    pub(super) myisam_users: Vec<String>,
     pub(super) keyless_tables: Vec<String>,
     /// Period columns of tables that are versioned by transaction ID.
     pub(super) trx_versioned_columns: Vec<String>,
@@ -92,11 +94,17 @@ const MYSQL_SESSION_VARS: &str = "SELECT VARIABLE_NAME AS name FROM performance_
 const MARIADB_EXPLICIT_SETTINGS: &str = "SELECT LOWER(VARIABLE_NAME) AS name, GLOBAL_VALUE AS value, GLOBAL_VALUE_ORIGIN AS source \
     FROM information_schema.SYSTEM_VARIABLES WHERE GLOBAL_VALUE_ORIGIN NOT IN ('COMPILE-TIME', 'AUTO')";
 
-const MYSQL_ENGINE_USERS: &str = "SELECT CONCAT(db, '.', name) AS name FROM (\
-    SELECT ROUTINE_SCHEMA, ROUTINE_NAME, ROUTINE_DEFINITION FROM information_schema.ROUTINES \
-    UNION ALL SELECT TRIGGER_SCHEMA, TRIGGER_NAME, ACTION_STATEMENT FROM information_schema.TRIGGERS \
-    UNION ALL SELECT EVENT_SCHEMA, EVENT_NAME, EVENT_DEFINITION FROM information_schema.EVENTS) AS program (db, name, body) \
-    WHERE db <> 'sys' AND REGEXP_LIKE(body, 'engine[^a-z_]+(memory|heap|myisam)', 'i')";
+/// Lists the stored programs that would fail if the `engines`, a regular expression, were disabled.
+fn engine_users_sql(engines: &str) -> String {
+    format!(
+        "SELECT CONCAT(db, '.', name) AS name FROM (\
+         SELECT ROUTINE_SCHEMA, ROUTINE_NAME, ROUTINE_DEFINITION, SQL_MODE FROM information_schema.ROUTINES \
+         UNION ALL SELECT TRIGGER_SCHEMA, TRIGGER_NAME, ACTION_STATEMENT, SQL_MODE FROM information_schema.TRIGGERS \
+         UNION ALL SELECT EVENT_SCHEMA, EVENT_NAME, EVENT_DEFINITION, SQL_MODE FROM information_schema.EVENTS) \
+         AS program (db, name, body, mode) \
+         WHERE db <> 'sys' AND mode LIKE '%NO_ENGINE_SUBSTITUTION%' AND REGEXP_LIKE(body, 'engine[^a-z_]+({engines})', 'i')"
+    )
+}
 
 const MYSQL_EXTERNAL_FILES: &str = "SELECT FILE_NAME AS name FROM information_schema.FILES \
     WHERE FILE_TYPE = 'TABLESPACE' AND (FILE_NAME LIKE '/%' OR FILE_NAME LIKE '../%')";
@@ -201,7 +209,8 @@ impl Facts {
             databases: reader.names(&databases).await?,
             table_count: reader.count(&format!("SELECT COUNT(*) AS number {user_tables}")).await?,
             non_innodb_tables: reader.names(&not_innodb).await?,
-            engine_users: if is_mysql { reader.names(MYSQL_ENGINE_USERS).await? } else { Vec::new() },
+            memory_users: if is_mysql { reader.names(&engine_users_sql("memory|heap")).await? } else { Vec::new() },
+            myisam_users: if is_mysql { reader.names(&engine_users_sql("myisam")).await? } else { Vec::new() },
             keyless_tables: reader.names(&keyless).await?,
             trx_versioned_columns: versioned_by_transaction_id(reader.session, &call).await?,
             external_files: reader.names(pick(MYSQL_EXTERNAL_FILES, MARIADB_EXTERNAL_FILES)).await?,

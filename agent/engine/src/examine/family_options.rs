@@ -6,7 +6,7 @@ use regent_core::EngineKind;
 use regent_core::server_settings::{canonical_name, parse_size, variable_name, without_modifiers};
 
 use super::family_facts::Facts;
-use super::family_settings::{Settings, is_host_specific};
+use super::family_settings::{Settings, TMP_ENGINE, is_host_specific};
 use super::{Finding, is_managed, short_list};
 use crate::mysql::settings::DISABLED_ENGINES;
 use crate::mysql_family::plugins::{INSTRUMENTS, PLUGINS};
@@ -32,7 +32,7 @@ const MYSQL_KEPT: [&str; 7] = [
 const UNCOMPARED: [&str; 7] =
     ["event_scheduler", "log_bin", "offline_mode", "read_only", "relay_log", "skip_replica_start", "super_read_only"];
 /// These are carried over, but not always unchanged.
-const ADAPTED: [&str; 3] = ["default_storage_engine", DISABLED_ENGINES, "sql_mode"];
+const ADAPTED: [&str; 4] = ["default_storage_engine", TMP_ENGINE, DISABLED_ENGINES, "sql_mode"];
 const PERFORMANCE_SCHEMA: &str = "performance_schema_";
 /// These plugins are loaded by Regent, or by the server itself.
 const OWN_PLUGINS: [&str; 4] = ["clone", "keyring", "mysqlx", "rpl_semi_sync"];
@@ -55,13 +55,18 @@ pub(super) fn complete(kind: EngineKind, facts: &Facts, options: &[String], sett
         list("these options are not migrated", dropped, "set those that you need with `regentctl config set`"),
         list("these values change", changes(kind, facts, settings), "docs/reference/differences.md gives the reasons"),
     ];
-    let allowed = settings.kept.contains_key(DISABLED_ENGINES).then(|| {
-        let users =
-            if facts.engine_users.is_empty() { "default_tmp_storage_engine".to_owned() } else { short_list(&facts.engine_users) };
-        let remedy = "create no permanent tables with them, because clones and backups lack their rows";
-        Finding::warning(format!("MyISAM and MEMORY stay allowed, for {users}"), remedy)
+    let memory = settings.kept.contains_key(DISABLED_ENGINES).then(|| {
+        let users = if facts.memory_users.is_empty() { TMP_ENGINE.to_owned() } else { short_list(&facts.memory_users) };
+        let remedy = "create no permanent tables with it, because clones and backups lack their rows";
+        Finding::warning(format!("the engine MEMORY stays allowed, for {users}"), remedy)
     });
-    findings.into_iter().flatten().chain(allowed).collect()
+    let myisam = Finding::for_objects(
+        false,
+        &facts.myisam_users,
+        "these stored programs ask for MyISAM, and will fail with error 3161",
+        "remove that clause first, or allow the engine afterwards as in docs/reference/differences.md",
+    );
+    findings.into_iter().flatten().chain(memory).chain(myisam).collect()
 }
 
 /// Returns the name of an option that loses its effect.

@@ -58,6 +58,8 @@ const HOST_SPECIFIC_VARIABLES: [&str; 10] = [
     "system_time_zone",
 ];
 
+pub(super) const TMP_ENGINE: &str = "default_tmp_storage_engine";
+
 /// Variables that the server sets itself at startup, so they are not carried over.
 const SET_BY_SERVER: [&str; 11] = [
     "character_set_client",
@@ -133,15 +135,20 @@ impl Settings {
         settings
     }
 
-    /// A stored program has its own `sql_mode`, and a disabled default has no substitute. So these need the engines themselves.
+    /// A stored program has its own `sql_mode`, and a disabled default has no substitute. MEMORY stays allowed for those, because
+    /// it never kept rows. Only the operator may allow MyISAM, whose rows a clone would lose.
     fn keep_temporary_tables_working(&mut self, facts: &Facts) {
-        let is_other = |variable: &str| !matches!(facts.variable(variable), "" | "InnoDB");
-        if is_other("default_storage_engine") {
-            self.kept.insert("default_storage_engine".to_owned(), "InnoDB".to_owned());
+        let is_memory = |variable: &str| variable == TMP_ENGINE && facts.variable(variable) == "MEMORY";
+        for variable in ["default_storage_engine", TMP_ENGINE] {
+            if !matches!(facts.variable(variable), "" | "InnoDB") && !is_memory(variable) {
+                self.kept.remove(&format!("loose_{variable}"));
+                self.kept.insert(variable.to_owned(), "InnoDB".to_owned());
+            }
         }
-        if !facts.engine_users.is_empty() || is_other("default_tmp_storage_engine") {
-            self.kept.insert(DISABLED_ENGINES.to_owned(), "ARCHIVE,MERGE,FEDERATED,BLACKHOLE,ROCKSDB,TOKUDB".to_owned());
-        } else if let Some(mode) = self.kept.get_mut("sql_mode") {
+        if !facts.memory_users.is_empty() || is_memory(TMP_ENGINE) {
+            self.kept.insert(DISABLED_ENGINES.to_owned(), "MyISAM,ARCHIVE,MERGE,FEDERATED,BLACKHOLE,ROCKSDB,TOKUDB".to_owned());
+        }
+        if let Some(mode) = self.kept.get_mut("sql_mode") {
             // The server lists the parts of `TRADITIONAL` too.
             let flags = mode.split(',').filter(|flag| !["NO_ENGINE_SUBSTITUTION", "TRADITIONAL"].contains(flag));
             *mode = Vec::from_iter(flags).join(",");
