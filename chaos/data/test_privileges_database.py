@@ -262,6 +262,10 @@ INDIRECT_USES = {
     "own_view": "CREATE VIEW own AS SELECT key(1); CREATE MATERIALIZED VIEW m AS TABLE own",
     "index": "CREATE MATERIALIZED VIEW m AS TABLE whole",
     "function": "CREATE FUNCTION own(n int) RETURNS int RETURN key(n); CREATE TABLE t (n int CHECK (own(n) > 0))",
+    "string": "CREATE FUNCTION own(n int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN Public.KEY (n); END'; "
+    "CREATE TABLE t (n int CHECK (own(n) > 0))",
+    "string_view": "CREATE FUNCTION own() RETURNS text LANGUAGE sql AS 'SELECT * FROM public.seen'; "
+    "CREATE MATERIALIZED VIEW m AS SELECT own()",
     "row_type": "CREATE TYPE pair AS (a code[]); CREATE TABLE t (p pair)",
 }
 

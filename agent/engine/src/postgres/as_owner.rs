@@ -25,6 +25,14 @@ const EVALUATED_PARTS: &str = "SELECT catalog, id WHERE catalog <> 'pg_class'::r
     UNION ALL SELECT tableoid, oid FROM pg_constraint WHERE catalog = 'pg_type'::regclass AND contypid = id \
     UNION ALL SELECT 'pg_class'::regclass::oid, typrelid FROM pg_type WHERE (tableoid, oid) = (catalog, id)";
 
+/// What the object `used` may call or read, if it is a function whose body is a string. The server records no dependencies for
+/// those, so every function or relation of a name in the body counts.
+const NAMED_IN_BODY: &str = r#"SELECT named.* FROM pg_proc f, regexp_matches(lower(f.prosrc),         '(\m(?:from|join|table)\s+)?(?:[\w$"]+\.)?"?([\w$]+)"?\s*(\()?', 'g') word, LATERAL (
+        SELECT tableoid, oid FROM pg_proc WHERE word[3] = '(' AND oid >= 16384 AND lower(proname) = word[2]
+        UNION ALL SELECT tableoid, oid FROM pg_class WHERE word[1] <> '' AND oid >= 16384 AND lower(relname) = word[2]) named
+    WHERE (f.tableoid, f.oid) = (catalog, id) AND f.probin IS NULL
+        AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (f.tableoid, f.oid, 'e'))"#;
+
 /// The owner of the object `used`, if that is code. A view is, because its query calls functions as whoever reads it.
 const CODE_OWNER: &str = "SELECT proowner FROM pg_proc WHERE (tableoid, oid) = (catalog, id) \
     UNION ALL SELECT oprowner FROM pg_operator WHERE (tableoid, oid) = (catalog, id) \
@@ -38,7 +46,8 @@ pub(super) fn runs_users_code_sql(object: &str) -> String {
         "EXISTS (WITH RECURSIVE used (catalog, id) AS (SELECT {object} UNION SELECT next.* FROM used, LATERAL ( \
             SELECT e.refclassid, e.refobjid FROM ({EVALUATED_PARTS}) part (classid, objid) JOIN pg_depend e USING (classid, objid) \
                 WHERE e.refobjid >= 16384 AND (e.deptype = 'n' OR e.deptype = 'i' AND e.refclassid = e.classid) \
-            UNION ALL SELECT catalog, inhrelid FROM pg_inherits WHERE catalog = 'pg_class'::regclass AND inhparent = id) next) \
+            UNION ALL SELECT catalog, inhrelid FROM pg_inherits WHERE catalog = 'pg_class'::regclass AND inhparent = id \
+            UNION ALL {NAMED_IN_BODY}) next) \
         SELECT FROM used, LATERAL ({CODE_OWNER}) code (owner) JOIN pg_roles r ON r.oid = code.owner WHERE NOT r.rolsuper)"
     )
 }
