@@ -50,6 +50,7 @@ fn of_member(engine: EngineKind, version: u64, status: &Status, witness: bool) -
     let pending = format!("pending restart for {}", Vec::from_iter(status.pending.clone()).join(", "));
     let flags = [
         (status.parameters.is_none() && !witness, Kind::Unknown, "its server does not answer"),
+        (status.libraries_unknown, Kind::Unknown, "its server did not list its plugins or locales"),
         (status.version < version, Kind::Unknown, "it has not applied the newest configuration yet"),
         (status.problem.is_some(), Kind::NotApplied, status.problem.as_deref().unwrap_or_default()),
         (!status.pending.is_empty(), Kind::PendingRestart, &pending),
@@ -135,6 +136,13 @@ mod tests {
         );
         assert_eq!(drift("90", "90.000000"), []);
         assert_eq!([drift("1000000", "999424"), drift("1", "ON"), drift("-1", "151")], [[], [], []]);
+    }
+
+    #[test]
+    fn unread_libraries_are_unknown() {
+        let status = Status { parameters: Some([].into()), libraries_unknown: true, ..Status::default() };
+        let message = "its server did not list its plugins or locales";
+        assert_eq!(of_member(EngineKind::Mysql, 0, &status, false), [(Kind::Unknown, message.into())]);
     }
 
     #[test]

@@ -57,6 +57,8 @@ pub(super) struct Status {
     pub(super) parameters: Option<BTreeMap<String, Parameter>>,
     /// See [`regent_engine::traits::Administration::libraries`]. `None` like `parameters`, and from an older agent.
     pub(super) libraries: Option<BTreeMap<String, bool>>,
+    /// The server answers, but has not listed them.
+    pub(super) libraries_unknown: bool,
 }
 
 /// A parameter that someone has set.
@@ -152,6 +154,7 @@ pub(super) async fn own(shared: &Shared, version: u64, with_parameters: bool) ->
         }
         if let Some(server) = operations.administration().filter(|_| status.parameters.is_some()) {
             status.libraries = server.libraries(STATUS_TIMEOUT).await.ok();
+            status.libraries_unknown = status.libraries.is_none();
         }
         status.cdc_pending = shared.cdc.needs_restart(&shared.state());
         add_outdated(shared, &mut status).await;
