@@ -155,7 +155,8 @@ pub(crate) fn check_key(prefix: &[u8], key: Option<&Key>) -> Result<(), String> 
 
 fn decrypt(encoded: &[u8], key: Option<&Key>) -> Result<impl Read, String> {
     let Some(key) = key.filter(|key| key.can_decrypt()) else {
-        return Err(Reason::BackupKeyInvalid.tag("it is encrypted: specify the secret key file (`key_file` or --key)"));
+        return Err(Reason::BackupKeyInvalid
+            .tag("it is encrypted: specify the secret key file in `key_file`, or run this with `regent` and --key"));
     };
     let decryptor = age::Decryptor::new_buffered(encoded).map_err(|error| format!("it is damaged ({error})"))?;
     let identities = key.identities.iter().map(|identity| identity.as_ref() as &dyn age::Identity);

@@ -80,6 +80,7 @@ impl PartialRestore for Postgres {
                 );
                 let tables = self.query_names_in(&part.database, &tables).await?;
                 if !tables.contains(table) {
+                    self.refuse_view(part, table).await?;
                     return Err(not_found(ACTION, part, &tables));
                 }
                 format!("SELECT sum(pg_total_relation_size(name)) AS name FROM ({}) t", table::hierarchy_sql(&part.schema, table))
@@ -163,6 +164,16 @@ async fn check_roles(live: Option<&Postgres>, mut roles: Vec<String>) -> Result<
 }
 
 impl Postgres {
+    async fn refuse_view(&self, part: &Part, name: &str) -> Result<(), EngineError> {
+        let name = literal(&qualified(&part.schema, name));
+        let views = format!("SELECT relname AS name FROM pg_class WHERE oid = to_regclass({name}) AND relkind IN ('v', 'm')");
+        if self.query_names_in(&part.database, &views).await?.is_empty() {
+            return Ok(());
+        }
+        let reason = format!("{part} is a view or a materialized view: restore its database, with --only {}", part.database);
+        Err(EngineError::new(ACTION, Fault::Refused, reason))
+    }
+
     /// The agent's login to `database`, for sessions in which no event trigger of the user's fires.
     fn admin_target(&self, database: &str) -> Target {
         let target = compare::with_exact_output(self.control.target().clone()).in_database(database);
