@@ -1,4 +1,4 @@
-"""An HTTP relay on loopback, in front of an object store that the test has started."""
+"""An HTTP relay on loopback, in front of a server that the test has started."""
 
 import http.client
 import threading

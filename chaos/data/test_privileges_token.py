@@ -1,17 +1,14 @@
 """An API token changes only the parameters and accounts that are known to grant nothing."""
 
-import http.client
-import threading
-from contextlib import closing, contextmanager
 from fnmatch import fnmatch
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 
 import pytest
 import server_parameters
+from client import Client
 from cluster import PROGRAMS, SECRET, Cluster
 from commands import error_of, run
 from machine import ENGINE, POSTGRES, VERSIONS, Install
+from relay import Relay
 
 GRANTING = {
     "postgres": [
@@ -50,6 +47,23 @@ def test_every_parameter_of_the_server_is_classified(version):
     assert {name for name in names - patterns if not any(fnmatch(name, pattern) for pattern in patterns)} == set()
 
 
+@pytest.mark.engines("mysql")
+def test_init_connect_may_set_exactly_what_every_account_may(shop):
+    def refusal(names):
+        other = Cluster(backups=False)
+        other.database["server_settings"]["init_connect"] = "SET " + ", ".join(f"{name} = 1" for name in names)
+        return error_of(lambda: run(*other.first.command("check")))
+
+    names = shop.db.lines(
+        "SELECT variable_name FROM performance_schema.variables_by_thread WHERE thread_id = ps_current_thread_id()"
+    )
+    app = Client(shop.install, shop.first.ports["database"], "app")
+    restricted = [name for name in names if "ERROR 1227" in error_of(lambda name=name: app.sql(f"SET SESSION {name} = @@{name}"))]
+    assert "sql_log_bin" in restricted
+    assert [name for name in restricted if "would lock them out" not in refusal([name])] == []
+    assert refusal(set(names) - set(restricted)) == ""
+
+
 @pytest.mark.parametrize("assignment", GRANTING)
 def test_a_parameter_that_may_grant_something_needs_the_host_proof(shop, assignment):
     before = shop.ctl("config", "export")
@@ -69,39 +83,19 @@ def test_a_token_does_not_remove_a_restriction(shop):
 
 def test_an_intercepted_request_with_the_host_proof_cannot_be_replayed(shop):
     key, value = ("parameters.log_file_mode", "0640") if POSTGRES else ("parameters.disconnect_on_expired_password", "OFF")
-    with recording(shop.first.ports["api"]) as (port, requests):
-        ctl = (PROGRAMS / "regentctl", f"--address=127.0.0.1:{port}", f"--token-file={SECRET}")
+    port, requests = shop.first.ports["api"], []
+
+    def record(request):
+        requests.append(request)
+        return request.send(port)
+
+    with Relay(record) as relay:
+        ctl = (PROGRAMS / "regentctl", f"--address={relay.address}", f"--token-file={SECRET}")
         run(*ctl, "config", "set", f"{key}={value}", f"--admin-password-file={SECRET}")
+        relay.shutdown()
     shop.ctl("config", "unset", key, f"--admin-password-file={SECRET}")
-    [signed] = [request for request in requests if "host_proof" in request[1]]
-    assert "HostAccessNeeded" in send(shop.first.ports["api"], *signed)[1]
-
-
-def send(port, request, body):
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
-        connection.request(*request.split(), body, {"Authorization": f"Bearer {Path(SECRET).read_text().strip()}"})
-        reply = connection.getresponse()
-        return reply.status, reply.read().decode()
-
-
-@contextmanager
-def recording(agent_port):
-    requests = []
-
-    class Relay(BaseHTTPRequestHandler):
-        def relay(self):
-            requests.append((f"{self.command} {self.path}", self.rfile.read(int(self.headers["Content-Length"] or 0)).decode()))
-            status, body = send(agent_port, *requests[-1])
-            self.send_response_only(status)
-            self.end_headers()
-            self.wfile.write(body.encode())
-
-        do_GET = do_POST = relay
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Relay) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield server.server_port, requests
-        server.shutdown()
+    [signed] = [request for request in requests if b"host_proof" in request.body]
+    assert b"HostAccessNeeded" in signed.send(port).body
 
 
 def change_password(shop, user):

@@ -12,10 +12,13 @@ const SAFE_FUNCTIONS: &str = "and case cast char_length coalesce concat concat_w
     find_in_set if ifnull in instr left length locate lower ltrim not now nullif or position regexp_replace replace right rtrim \
     select session_user substring substring_index then trim unix_timestamp upper user utc_timestamp uuid version when";
 
-/// MySQL's session variables that need `SESSION_VARIABLES_ADMIN`. Each stands for all that start with it.
-const RESTRICTED_VARIABLES: &str = "binlog_ debug default_collation_for_utf8mb4 default_table_encryption gtid_next \
-    histogram_generation_max_mem_size immediate_server_version innodb_strict_mode internal_tmp_mem_storage_engine original_ pseudo_ \
-    sql_generate_invisible_primary_key sql_log_ sql_require_primary_key transaction_write_set_extraction";
+/// MySQL's session variables that need a privilege. Each stands for all that start with it. A scenario compares them with the server's.
+const RESTRICTED_VARIABLES: &str = "binlog_ bulk_insert_buffer_size character_set_database character_set_filesystem connection_memory_ \
+    debug default_table_encryption global_connection_memory_tracking gtid_next histogram_generation_max_mem_size \
+    immediate_server_version innodb_strict_mode innodb_tmpdir internal_tmp_mem_storage_engine low_priority_updates max_delayed_threads \
+    max_error_count max_insert_delayed_threads min_examined_row_limit original_ preload_buffer_size pseudo_ select_into_buffer_size \
+    select_into_disk_sync_delay show_old_temporals sql_generate_invisible_primary_key sql_log_ sql_require_primary_key \
+    transaction_write_set_extraction xa_detach_on_prepare";
 
 /// Whether the setting holds initialisation SQL that would break replication.
 pub(super) fn is_unsafe(name: &str, sql: &str) -> bool {
@@ -34,7 +37,8 @@ fn is_init_sql(name: &str) -> bool {
 /// Whether `sql` only sets session state, which every account may do.
 #[must_use]
 pub fn only_sets_session(sql: &str) -> bool {
-    all_statements(sql, |statement| is_safe_set(statement) && !needs_privilege(statement))
+    // A variable's name may be quoted.
+    all_statements(sql, is_safe_set) && all_statements(&sql.replace('`', " "), |statement| !needs_privilege(statement))
 }
 
 fn all_statements(sql: &str, check: fn(&str) -> bool) -> bool {
@@ -139,7 +143,7 @@ mod tests {
             "SET @a = 1, @@global.b = 1",
             "SET PERSIST a = 1",
             "SET NAMES utf8mb4, @@session.sql_log_bin = 0",
-            "SET SESSION innodb_strict_mode = OFF",
+            "SET SESSION `innodb_strict_mode` = OFF",
             "SET STATEMENT a = 1 FOR UPDATE t SET b = 1",
             "SET ROLE auditor",
             "SET PASSWORD = 'x'",
