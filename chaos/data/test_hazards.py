@@ -28,6 +28,13 @@ def test_the_point_before_a_drop_database_has_the_database(cluster):
 
 
 @postgres
+def test_a_materialized_view_is_not_called_missing(cluster):
+    cluster.db.sql("CREATE MATERIALIZED VIEW sums AS SELECT 1")
+    with pytest.raises(Failed, match="is a view or a materialized view: restore its database"):
+        cluster.restore(f"--at={cluster.archived()}", "--only=app.sums")
+
+
+@postgres
 def test_an_invalid_database_and_a_prepared_transaction_block_nothing_and_are_named(cluster, new):
     db = cluster.db
     db.sql("CREATE DATABASE junk; UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'junk'")

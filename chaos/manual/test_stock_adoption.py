@@ -82,6 +82,15 @@ def test_a_routine_keeps_its_temporary_memory_table():
     undo()
 
 
+@pytest.mark.engines("mysql", "mariadb")
+def test_a_host_without_the_servers_tmpdir_cannot_join():
+    run("db1", "install -d -o mysql /var/lib/mysql-tmp")
+    configure("[mysqld]\ntmpdir = /var/lib/mysql-tmp\n")
+    join = run("db1", INIT).splitlines()[-1]
+    run("db2", f"! {join}", "…tmpdir names /var/lib/mysql-tmp…")
+    undo()
+
+
 def test_the_old_server_returns_if_the_member_does_not_start():
     configure("")
     drop_in = "/run/systemd/system/regent-supervisor.service.d"

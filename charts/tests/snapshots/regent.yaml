@@ -87,6 +87,10 @@ rules:
 - apiGroups: [apps]
   resources: [statefulsets]
   verbs: [get, list, watch]
+# For `inheritedMetadata`.
+- apiGroups: [regent.dev]
+  resources: [databases]
+  verbs: [get]
 # The objects of each database. Owner references remove them: nothing is ever deleted here.
 - apiGroups: [""]
   resources: [services]
