@@ -27,11 +27,13 @@ const EVALUATED_PARTS: &str = "SELECT catalog, id WHERE catalog <> 'pg_class'::r
 
 /// What the object `used` may call or read, if it is a function whose body is a string. The server records no dependencies for
 /// those, so every function or relation of a name in the body counts.
-const NAMED_IN_BODY: &str = r#"SELECT named.* FROM pg_proc f, regexp_matches(lower(f.prosrc),         '(\m(?:from|join|table)\s+)?(?:[\w$"]+\.)?"?([\w$]+)"?\s*(\()?', 'g') word, LATERAL (
-        SELECT tableoid, oid FROM pg_proc WHERE word[3] = '(' AND oid >= 16384 AND lower(proname) = word[2]
-        UNION ALL SELECT tableoid, oid FROM pg_class WHERE word[1] <> '' AND oid >= 16384 AND lower(relname) = word[2]) named
-    WHERE (f.tableoid, f.oid) = (catalog, id) AND f.probin IS NULL
-        AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (f.tableoid, f.oid, 'e'))"#;
+const NAMED_IN_BODY: &str = r#"SELECT named.tableoid, named.oid FROM pg_proc f, (
+        SELECT tableoid, oid, proname, '\m', '"?\s*\(' FROM pg_proc
+        UNION ALL SELECT tableoid, oid, relname, '\m(from|join|table)\s+(\S+\.)?"?', '\M' FROM pg_class
+    ) named (tableoid, oid, name, prefix, suffix)
+    WHERE (f.tableoid, f.oid) = (catalog, id) AND f.probin IS NULL AND named.oid >= 16384
+        AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (f.tableoid, f.oid, 'e'))
+        AND strpos(lower(f.prosrc), lower(name)) > 0 AND f.prosrc ~* (prefix || regexp_replace(name, '[[:punct:]]', '.', 'g') || suffix)"#;
 
 /// The owner of the object `used`, if that is code. A view is, because its query calls functions as whoever reads it.
 const CODE_OWNER: &str = "SELECT proowner FROM pg_proc WHERE (tableoid, oid) = (catalog, id) \
