@@ -49,6 +49,10 @@ def test_every_parameter_of_the_server_is_classified(version):
 
 @pytest.mark.engines("mysql")
 def test_init_connect_may_set_exactly_what_every_account_may(shop):
+    def is_restricted(name):
+        app = Client(shop.install, shop.first.ports["database"], "app")
+        return "ERROR 1227" in error_of(lambda: app.sql(f"SET SESSION {name} = @@{name}; SET SESSION {name} = 1"))
+
     def refusal(names):
         other = Cluster(backups=False)
         other.database["server_settings"]["init_connect"] = "SET " + ", ".join(f"{name} = 1" for name in names)
@@ -57,11 +61,10 @@ def test_init_connect_may_set_exactly_what_every_account_may(shop):
     names = shop.db.lines(
         "SELECT variable_name FROM performance_schema.variables_by_thread WHERE thread_id = ps_current_thread_id()"
     )
-    app = Client(shop.install, shop.first.ports["database"], "app")
-    restricted = [name for name in names if "ERROR 1227" in error_of(lambda name=name: app.sql(f"SET SESSION {name} = @@{name}"))]
+    restricted = list(filter(is_restricted, names))
     assert "sql_log_bin" in restricted
     assert [name for name in restricted if "would lock them out" not in refusal([name])] == []
-    assert refusal(set(names) - set(restricted)) == ""
+    assert refusal(set(names) - set(restricted)) == "", restricted
 
 
 @pytest.mark.parametrize("assignment", GRANTING)

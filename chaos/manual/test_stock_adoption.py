@@ -76,7 +76,7 @@ def test_a_routine_keeps_its_temporary_memory_table():
     configure("")
     as_local_superuser("db1", "CREATE PROCEDURE shop.scratch() CREATE TEMPORARY TABLE shop.t (n int) ENGINE=MEMORY")
     as_local_superuser("db1", "CREATE PROCEDURE shop.old() CREATE TEMPORARY TABLE shop.t (n int) ENGINE=MyISAM")
-    run("db1", INIT, "…MEMORY stays allowed, for shop.scratch…ask for MyISAM…shop.old…")
+    run("db1", INIT, "…MEMORY stays allowed, for shop.scratch…\n…ask for MyISAM…shop.old…")
     run("db1", f"{CLIENT} <<<'CREATE TABLE shop.kept (n int) ENGINE=MyISAM; SHOW CREATE TABLE shop.kept'", "…ENGINE=InnoDB…")
     run("db1", f"{CLIENT} <<<'CALL shop.scratch(); SHOW CREATE TABLE shop.t'", "…ENGINE=MEMORY…")
     undo()
