@@ -87,7 +87,7 @@ def test_a_host_without_the_servers_tmpdir_cannot_join():
     run("db1", "install -d -o mysql /var/lib/mysql-tmp")
     configure("[mysqld]\ntmpdir = /var/lib/mysql-tmp\n")
     join = run("db1", INIT).splitlines()[-1]
-    run("db2", f"! {join}", "…tmpdir names /var/lib/mysql-tmp…")
+    run("db2", f"! {join}", "…tmpdir names …/var/lib/mysql-tmp…")
     undo()
 
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use regent_core::Reason;
-use regent_core::server_settings::variable_name;
 use regent_core::versions::Version;
 use regent_node::config::Config;
 use regent_node::fencing::FencingFile;
@@ -115,7 +114,9 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
     for file in config_text::named_files(&draft.config, args.witness)? {
         ensure!(plan::is_shareable(&file) || file.exists(), "the configuration names {}: copy it to this host", file.display());
     }
-    require_parameter_paths(&config_text::parse(&draft.config)?)?;
+    if let Some(database) = config_text::parse(&draft.config)?.database {
+        crate::parameter_paths::require(&cluster.parameter_paths, &database.data_dir)?;
+    }
     let _listeners = apply::preflight(&mut draft)?;
     protocol::require_reachable("this host", &cluster.endpoints).await?;
     client.call::<()>(Call::Probe(candidate)).await?;
@@ -137,20 +138,6 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
         sleep(Duration::from_millis(500)).await;
     }
     bail!(Reason::OperationPending.tag("another host is still joining: repeat this command in a minute"))
-}
-
-/// The server would fail at each start without these. It creates the other paths that parameters name, or Regent does.
-fn require_parameter_paths(config: &Config) -> anyhow::Result<()> {
-    const NAMES: &str = "character_sets_dir file_key_management_filename ft_stopword_file init_file innodb_tmpdir lc_messages_dir \
-        plugin_dir replica_load_tmpdir secure_file_priv slave_load_tmpdir ssl_ca ssl_cert ssl_key tmpdir";
-    let is_needed = |name: &str| NAMES.split_whitespace().any(|needed| needed == variable_name(name));
-    for (name, value) in config.parameters().into_iter().filter(|(name, _)| is_needed(name)) {
-        let missing = value.split(':').find(|path| path.starts_with('/') && !Path::new(path).exists());
-        if let Some(path) = missing.filter(|path| !plan::is_shareable(Path::new(path))) {
-            bail!("the parameter {name} names {path}: create or copy it on this host, with the same owner");
-        }
-    }
-    Ok(())
 }
 
 /// The cluster's fencing file, unless this host is a witness, or a third member that the file does not list.

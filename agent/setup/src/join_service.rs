@@ -159,7 +159,9 @@ async fn describe(view: &ClusterView) -> anyhow::Result<Description> {
     let closed = protocol::closed_ports(&endpoints).await;
     endpoints.retain(|endpoint| !closed.contains(endpoint));
     let server_version = server_version(view).unwrap_or_default();
-    Ok(Description { config: apply::read(CONFIG)?, server_version, members: members(view), next_id: view.next_id, endpoints })
+    let (config, members) = (apply::read(CONFIG)?, members(view));
+    let parameter_paths = crate::parameter_paths::select(Config::load(Path::new(CONFIG))?.parameters());
+    Ok(Description { config, server_version, members, next_id: view.next_id, endpoints, parameter_paths })
 }
 
 /// Gives the candidate a member ID, a certificate and the shared files. Returns `None` while another host is joining. This

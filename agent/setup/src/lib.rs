@@ -25,6 +25,7 @@ pub mod init;
 mod instance;
 pub mod join;
 pub mod join_service;
+mod parameter_paths;
 mod plan;
 mod protocol;
 pub mod proxy;

@@ -72,6 +72,9 @@ pub(crate) struct Description {
     pub(crate) next_id: MemberId,
     /// The members' ports that the new host must reach. Closed ones are left out, so a lost member cannot block its replacement.
     pub(crate) endpoints: Vec<String>,
+    /// See [`crate::parameter_paths`].
+    #[serde(default)]
+    pub(crate) parameter_paths: regent_core::configuration::Values,
 }
 
 #[derive(Serialize, Deserialize)]

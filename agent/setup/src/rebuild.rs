@@ -128,6 +128,8 @@ impl RebuildOptions {
         }
         let mut inheritance = Inheritance::of(&source, purpose, self.unsigned)
             .map_err(|error| anyhow::anyhow!(Reason::ConfigInvalid.tag(error)))?;
+        let paths = crate::parameter_paths::select(inheritance.all_parameters());
+        crate::parameter_paths::require(&paths, Path::new(crate::DATA_DIR)).context("nothing was changed")?;
         (inheritance.is_latest, inheritance.selection) = (self.is_latest(), self.selection());
         Ok(Some((source, inheritance)))
     }
