@@ -137,8 +137,11 @@ fn regents_values(kind: EngineKind) -> impl Iterator<Item = (String, &'static st
 fn changes(kind: EngineKind, facts: &Facts, settings: &Settings) -> Vec<String> {
     let is_equal =
         |old: &str, new: &str| old.eq_ignore_ascii_case(new) || parse_size(old).is_some_and(|old| Some(old) == parse_size(new));
-    let is_compared =
-        |name: &str| !settings.kept.contains_key(name) && !UNCOMPARED.contains(&name) && !name.starts_with("rpl_semi_sync");
+    // MariaDB has two names for the binlog's retention.
+    let is_kept = |name: &str| {
+        settings.kept.contains_key(name) || name == "binlog_expire_logs_seconds" && settings.kept.contains_key("expire_logs_days")
+    };
+    let is_compared = |name: &str| !is_kept(name) && !UNCOMPARED.contains(&name) && !name.starts_with("rpl_semi_sync");
     let own = regents_values(kind).filter(|(name, _)| is_compared(name));
     let adapted = ADAPTED.iter().filter_map(|name| Some(((*name).to_owned(), settings.kept.get(*name)?.as_str())));
     let (mut changes, mut shrinks_schema) = (Vec::new(), false);

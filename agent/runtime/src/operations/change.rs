@@ -214,7 +214,8 @@ fn require_server_check(
 }
 
 fn refusal(key: &str) -> ActError {
-    let why = if section(key) == "parameters" { ", which is not on the allow list (or is misspelt)," } else { "" };
+    let why =
+        if section(key) == "parameters" { ", which is not on the allow list with this value (or is misspelt)," } else { "" };
     host_access_error(&format!("changing {key}{why}"))
 }
 

@@ -61,9 +61,8 @@ fn of_member(engine: EngineKind, version: u64, status: &Status, witness: bool) -
     let mut found: Vec<_> =
         flags.into_iter().filter(|(applies, ..)| *applies).map(|(_, kind, text)| (kind, text.to_owned())).collect();
     let missing = status.libraries.iter().flatten().filter(|(_, is_loaded)| !**is_loaded);
-    found.extend(
-        missing.map(|(name, _)| (Kind::MembersDiffer, format!("its server cannot load {name}: install it on that host"))),
-    );
+    let advice = "or has unloaded it: install it on that host, or restart the member";
+    found.extend(missing.map(|(name, _)| (Kind::MembersDiffer, format!("its server cannot load {name}, {advice}"))));
     let statement = if engine == EngineKind::Postgres { "ALTER SYSTEM" } else { "SET PERSIST" };
     for (name, parameter) in status.parameters.iter().flatten() {
         if let Some(value) = &parameter.persisted {
