@@ -81,6 +81,8 @@ def test_a_transaction_that_only_a_damaged_replica_failed_on_is_not_skipped(shop
     damaged.sql(f"{writable}SET sql_log_bin = 0; DELETE FROM l")
     shop.db.sql("UPDATE l SET id = 2")
     gtid, expected, at = last_gtid(shop), write(shop), shop.db.now()
+    # Without a later write, the archive may end just before that time for a minute.
+    write(shop)
     wait_for("the record", lambda: records(shop))
     wait_archived(shop)
     assert "is skipped" not in restore(shop, expected, f"--at={at}", f"--skip-transaction={gtid}")
