@@ -63,6 +63,7 @@ use crate::examine::SourceProfile;
 use crate::failed_transaction::FailedTransaction;
 use crate::host::Host;
 use crate::live_config::LiveConfig;
+use crate::mysql_family::follow_lock;
 use crate::mysql_family::other_engines::OtherEngines;
 use crate::mysql_family::parameters::Administrator;
 use crate::mysql_family::plugins;
@@ -379,7 +380,7 @@ impl Replication for Mysql {
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("follow", deadline);
         let follow = Box::pin(self.receive_from(upstream, &call));
-        crate::mysql_family::follow_lock::holding(EngineKind::Mysql, &self.control, &call, follow).await
+        follow_lock::holding((EngineKind::Mysql, &self.config), &self.control, &call, follow).await
     }
 
     async fn pause_receiver(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -638,7 +639,8 @@ impl BinlogReplication for Mysql {
 
     async fn prepare_agent_handover(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("hand the server over to another agent", deadline);
-        self.clear_source_ca(keeps_running, &call).await?;
+        let clear = Box::pin(self.clear_source_ca(keeps_running, &call));
+        follow_lock::holding((EngineKind::Mysql, &self.config), &self.control, &call, clear).await?;
         if !keeps_running {
             return Ok(());
         }

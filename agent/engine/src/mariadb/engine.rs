@@ -200,7 +200,7 @@ impl Replication for Mariadb {
     ) -> Result<FrozenState, EngineError> {
         let call = Call::new("freeze", deadline);
         let mut sql = self.control(&call).await?;
-        follow_lock::wait_for_holder(EngineKind::Mariadb, &mut sql, &call).await?;
+        follow_lock::wait_for_holder((EngineKind::Mariadb, &self.config), &mut sql, &call).await?;
         self.replay(&mut sql, &call).await?;
         let mut frozen = receive::freeze(&mut sql, &call, catch_up_to).await?;
         // Give the system table check a short timeout and ignore its errors: a stalled disk must not disqualify a candidate.
@@ -223,7 +223,7 @@ impl Replication for Mariadb {
             }
             receive::follow(&mut sql, &call, &self.config, upstream).await
         });
-        follow_lock::holding(EngineKind::Mariadb, &self.control, &call, follow).await
+        follow_lock::holding((EngineKind::Mariadb, &self.config), &self.control, &call, follow).await
     }
 
     async fn pause_receiver(&self, deadline: Duration) -> Result<(), EngineError> {

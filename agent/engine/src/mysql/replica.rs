@@ -38,7 +38,7 @@ impl Mysql {
     /// `skip_replica_start`.
     pub(super) async fn stop_receiving(&self, target: Option<&Position>, call: &Call) -> Result<FrozenState, EngineError> {
         let mut session = self.control(call).await?;
-        crate::mysql_family::follow_lock::wait_for_holder(EngineKind::Mysql, &mut session, call).await?;
+        crate::mysql_family::follow_lock::wait_for_holder((EngineKind::Mysql, &self.config), &mut session, call).await?;
         if let Some(Position::Mysql(target)) = target
             && !(binlog_position::has_pseudo_uuid(&target.to_string())
                 && by_position::wait_until_applied(target, &mut session, call).await?)

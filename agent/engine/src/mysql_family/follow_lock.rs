@@ -6,24 +6,33 @@
 use std::time::Duration;
 
 use regent_core::EngineKind;
+use ring::digest::{SHA256, digest};
 
 use super::clients::process_list;
 use super::session::{Call, PersistentConnection, Session};
+use crate::config::Config;
 use crate::error::{EngineError, Fault};
 
-const LOCK: &str = "'regent_follow'";
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Any client can take a named lock, so the second name is one that only agents know. Older agents use the first alone.
+fn lock_names(config: &Config) -> [String; 2] {
+    let passwords = [config.admin_password.reveal(), config.replication_password.reveal()].join("\n");
+    let secret = hex::encode(&digest(&SHA256, passwords.as_bytes()).as_ref()[..8]);
+    ["'regent_follow'".to_owned(), format!("'regent_follow_{secret}'")]
+}
 
 /// Runs `follow`, which uses `control`, under the lock.
 pub(crate) async fn holding(
-    kind: EngineKind,
+    (kind, config): (EngineKind, &Config),
     control: &PersistentConnection,
     call: &Call,
     follow: impl Future<Output = Result<(), EngineError>>,
 ) -> Result<(), EngineError> {
     let mut session = control.lock(call).await?;
-    wait_for_holder(kind, &mut session, call).await?;
-    session.run(call, &format!("DO GET_LOCK({LOCK}, 0)")).await?;
+    wait_for_holder((kind, config), &mut session, call).await?;
+    let [public, secret] = lock_names(config);
+    session.run(call, &format!("DO GET_LOCK({public}, 0), GET_LOCK({secret}, 0)")).await?;
     drop(session);
     let result = follow.await;
     if let Ok(mut session) = control.lock(call).await {
@@ -33,9 +42,14 @@ pub(crate) async fn holding(
     result
 }
 
-/// Any client can take a named lock, so only a session of the agent's account is waited for.
-pub(crate) async fn wait_for_holder(kind: EngineKind, session: &mut Session, call: &Call) -> Result<(), EngineError> {
-    let holder = format!("SELECT NULLIF(IS_USED_LOCK({LOCK}), CONNECTION_ID()) AS id");
+/// Waits only for a session of the agent's account.
+pub(crate) async fn wait_for_holder(
+    (kind, config): (EngineKind, &Config),
+    session: &mut Session,
+    call: &Call,
+) -> Result<(), EngineError> {
+    let [public, secret] = lock_names(config);
+    let holder = format!("SELECT NULLIF(COALESCE(IS_USED_LOCK({secret}), IS_USED_LOCK({public})), CONNECTION_ID()) AS id");
     while let Some(id) = session.row(call, &holder).await?.and_then(|row| row.number("id")) {
         let is_agent = format!("SELECT 1 FROM {} WHERE id = {id} AND user = 'regent'", process_list(kind));
         if session.row(call, &is_agent).await?.is_none() {

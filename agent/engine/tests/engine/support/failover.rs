@@ -58,12 +58,16 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
 /// The batch of a dead agent ends with a start of the receiver.
 pub(crate) async fn check_late_start(spec: &'static ServerSpec, test: &str) {
     let cluster = Cluster::serving(spec, test, 2).await;
-    let mut earlier = cluster.admin(1).await;
-    run(&mut earlier, "DO GET_LOCK('regent_follow', 0)").await.expect("begin to follow");
-    let batch = async move {
-        run(&mut earlier, "DO SLEEP(0.5); STOP REPLICA IO_THREAD; START REPLICA IO_THREAD").await.expect("follow");
-    };
-    tokio::join!(batch, cluster.freeze_receiver(1, None));
-    let receiver = cluster.status(1).await.receiver;
-    assert!(receiver.as_ref().is_none_or(|receiver| receiver.stopped), "{receiver:?}");
+    let passwords = hex::encode([spec.admin_password, spec.replication_password].join("\n"));
+    // An older agent takes only the first lock, and a client can keep any agent from taking that one.
+    for lock in ["'regent_follow'".to_owned(), format!("CONCAT('regent_follow_', LEFT(SHA2(X'{passwords}', 256), 16))")] {
+        let mut earlier = cluster.admin(1).await;
+        run(&mut earlier, &format!("DO GET_LOCK({lock}, 0)")).await.expect("begin to follow");
+        let batch = async move {
+            run(&mut earlier, "DO SLEEP(0.5); STOP REPLICA IO_THREAD; START REPLICA IO_THREAD").await.expect("follow");
+        };
+        tokio::join!(batch, cluster.freeze_receiver(1, None));
+        let receiver = cluster.status(1).await.receiver;
+        assert!(receiver.as_ref().is_none_or(|receiver| receiver.stopped), "{lock}: {receiver:?}");
+    }
 }
