@@ -800,7 +800,7 @@ rows:
     run: chaos/proxy/run.sh $ENGINE test_patterns.py -s
   - name: proxy/drain
     needs: [root, micromamba]
-    seconds: 80
+    seconds: 240
     run: chaos/proxy/run.sh $ENGINE test_drain.py -s
   - name: proxy/read-only
     needs: [root, micromamba]

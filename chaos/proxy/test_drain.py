@@ -1,18 +1,21 @@
 """The operator's choices in a switchover, and the pause with SESSIONS sessions."""
 
+import json
 import resource
 import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
-from cluster import Cluster
-from commands import error_of, step, wait_for
+from cluster import SECRET, Cluster
+from commands import error_of, run, step, wait_for
 from figures import positive
 from machine import POSTGRES
 from proxy import Proxy, switch_over, wait_for_replicas
 from session import LOCK, SERVER_ID, SERVER_PORT, SET_TENANT, SLEEP, TENANT, Session, background, closed_for
+from workload import repeating
 
 SESSIONS, BUSY = positive("SESSIONS", 200), 50
 
@@ -43,14 +46,14 @@ def test_the_dry_run_predicts_the_count_in_the_result(cluster, proxy):
     assert "1 session, 0 closed" in cluster.ctl("switchover", "--yes")
 
 
-def test_keep_sessions_aborts_unless_forced(cluster, proxy):
+def test_keep_sessions_aborts_unless_forced(cluster, proxy, request):
     locker = Session(proxy.port, LOCK.format(2))
+    request.addfinalizer(lambda: cluster.ctl("config", "unset", "switchover"))
     cluster.ctl("config", "set", "switchover.keep_sessions=true")
     assert "would abort" in error_of(lambda: cluster.ctl("switchover", "--dry-run"))
     assert f"session {locker.first_id} because it holds a lock" in error_of(lambda: switch_over(cluster))
     assert locker.value(SERVER_ID) == locker.first_id
     switch_over(cluster, "--force")
-    cluster.ctl("config", "unset", "switchover")
     with closed_for("lock"):
         locker.value("1")
 
@@ -63,6 +66,15 @@ def test_keep_sessions_remembers_a_frozen_proxy(cluster, proxy):
     proxy.process.send_signal(signal.SIGCONT)
     assert session.value(SERVER_ID) == session.first_id
     wait_for("the proxy's answer", lambda: cluster.ctl("switchover", "--dry-run", "--keep-sessions"), seconds=30)
+
+
+def test_a_proxy_that_never_reports_only_delays_a_switchover(cluster):
+    url = f"https://127.0.0.1:{cluster.primary().ports['api']}/proxy/watch"
+    body = json.dumps({"proxy": 1, "name": "mute", "seen": None, "maintenance": True})
+    watch = ("curl", "-fsSk", "--noproxy", "*", "--oauth2-bearer", Path(SECRET).read_text().strip(), "-d", body, url)
+    with repeating(lambda: run(*watch), lambda: 0.2):
+        wait_for("the registration", lambda: "mute" in cluster.ctl("switchover", "--dry-run", "--drain-timeout=1s"))
+        switch_over(cluster, "--force")
 
 
 def test_an_obstacle_that_appears_after_the_survey_aborts_the_drain(cluster, proxy):

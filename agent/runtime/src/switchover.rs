@@ -19,6 +19,7 @@ use regent_core::state::Command;
 use regent_core::switchover::Policy;
 use regent_core::{EngineKind, Epoch, MemberId, Reason};
 use regent_proxyapi::DRAIN_BUDGET;
+use regent_proxyapi::maintenance::{IDLE_SESSIONS_TIMEOUT, PARK_TIMEOUT};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -32,6 +33,12 @@ use crate::warming::Progress;
 pub(crate) const POLL_WAIT: Duration = Duration::from_secs(1);
 /// The controller repeats its request every 5 s.
 pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(15);
+
+/// A preparation takes longer only if it keeps starting over, because each of its stages gives up in time.
+pub(crate) fn preparation_limit(policy: Policy) -> Duration {
+    let survey = policy.drain_timeout + IDLE_SESSIONS_TIMEOUT;
+    policy.warm_timeout + survey + PARK_TIMEOUT + Duration::from_secs(30)
+}
 
 /// Why a switchover must not be requested now.
 #[derive(Debug, thiserror::Error)]
@@ -136,8 +143,8 @@ async fn poll_warming(shared: &Arc<Shared>, to: Option<MemberId>, policy: Policy
     let describe = |id| async move {
         let progress: Option<Progress> = peer::call(shared, id, Request::Warm, 2 * POLL_WAIT).await.ok()?;
         let (Progress { waited, percent, read_bytes }, name) = (progress?, shared.name_of(id));
-        let (left, megabytes) = (policy.warm_timeout.checked_sub(waited)?.as_secs(), read_bytes / 1_000_000);
-        Some(format!("warming the cache of {name}: {percent} %, {megabytes} MB read, at most {left} s left"))
+        let (left, mib) = (policy.warm_timeout.checked_sub(waited)?.as_secs(), read_bytes >> 20);
+        Some(format!("warming the cache of {name}: {percent} %, {mib} MiB read, at most {left} s left"))
     };
     let pending: Vec<_> = join_all(targets.into_iter().map(describe)).await.into_iter().flatten().collect();
     if pending.is_empty() { Ok(()) } else { Err(ActError::NotReady(Reason::Preparing.tag(pending.join("; ")))) }

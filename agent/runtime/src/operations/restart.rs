@@ -52,10 +52,11 @@ async fn step(shared: &Arc<Shared>, progress: &mut Progress, now: Duration) -> R
         Decision::Record(next) => record(next).await,
         Decision::SwitchOver(next) => {
             let preflight = Preflight { shared: Arc::clone(shared), engine: shared.operations.engine.clone() };
-            match switchover::check_and_prepare(&preflight, None, shared.switchover_policy()).await {
+            let policy = shared.switchover_policy();
+            match switchover::check_and_prepare(&preflight, None, policy).await {
                 Ok(()) => {}
                 Err(Obstacle::Preparing(stage)) => {
-                    progress.obstacle.clear();
+                    progress.prepares(now, switchover::preparation_limit(policy));
                     let Some(noted) = progress.note(&state.operations.restart, &stage, now) else { return Ok(()) };
                     return record(noted).await;
                 }

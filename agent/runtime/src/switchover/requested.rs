@@ -1,8 +1,6 @@
 //! The record of a switchover that was requested through the API. Its requester repeats the request until the switchover begins,
 //! and all those requests are one operation.
 
-use std::time::Duration;
-
 use regent_api::ActError;
 use regent_core::MemberId;
 use regent_core::operation::{Kind, Operation, START_TIMEOUT, Status};
@@ -12,9 +10,6 @@ use tokio::time::Instant;
 use super::ABANDONED_AFTER;
 use crate::operations::record::{self, Progress};
 use crate::shared::Shared;
-
-/// Beyond the warming, a preparation takes this long only if it keeps starting over.
-const PREPARATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Requested {
     operation: Operation,
@@ -51,7 +46,7 @@ impl Requested {
     }
 
     pub(crate) fn check_deadline(&mut self, policy: Policy) -> Result<(), ActError> {
-        let limit = policy.warm_timeout + PREPARATION_TIMEOUT;
+        let limit = super::preparation_limit(policy);
         if self.preparing_since.get_or_insert_with(Instant::now).elapsed() < limit {
             return Ok(());
         }

@@ -42,6 +42,7 @@ pub(super) struct Progress {
     version: u64,
     since: Duration,
     noted_after: Duration,
+    preparing_since: Option<Duration>,
     /// The primary's position when all members were back. Each replica must reach it before the next member restarts.
     target: Option<Position>,
     /// Why the last decision could not be carried out.
@@ -107,6 +108,13 @@ impl Progress {
             }
             None => next_step(state, statuses),
         }
+    }
+
+    /// A running preparation is no obstacle, until it has lasted for `limit`.
+    pub(super) fn prepares(&mut self, now: Duration, limit: Duration) {
+        let is_overdue = now - *self.preparing_since.get_or_insert(now) > limit;
+        self.obstacle =
+            if is_overdue { format!("its preparation did not end within {} s", limit.as_secs()) } else { String::new() };
     }
 
     /// Adds the progress of the switchover's preparation to the log, at doubling intervals. The step's deadline stays.

@@ -136,3 +136,13 @@ fn member_that_is_removed_during_its_turn_is_not_waited_for() {
 fn member_that_rejects_clients_is_not_back() {
     assert_eq!(steps(3, &Status::default(), |id, status| status.rejects_clients = id.0 == 1), "m2 m3 switchover m1 failed");
 }
+
+#[test]
+fn preparation_that_never_ends_becomes_an_obstacle() {
+    let mut progress = Progress::default();
+    let obstacles = [500, 800, 801].map(|second| {
+        progress.prepares(Duration::from_secs(second), Duration::from_secs(300));
+        progress.obstacle.clone()
+    });
+    assert_eq!(obstacles, ["", "", "its preparation did not end within 300 s"]);
+}
