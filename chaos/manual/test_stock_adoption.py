@@ -82,6 +82,19 @@ def test_a_routine_keeps_its_temporary_memory_table():
     undo()
 
 
+@pytest.mark.engines("mysql")
+def test_a_persisted_value_becomes_a_parameter_and_returns_with_the_undo():
+    configure("")
+    as_local_superuser("db1", "SET PERSIST max_heap_table_size = 33554432")
+    run("db1", INIT)
+    run("db1", f"{CLIENT} <<<'SELECT @@max_heap_table_size'", "33554432")
+    run("db1", "regentctl config set parameters.max_heap_table_size=67108864 && systemctl restart regent-supervisor regent-agent")
+    assert run("db1", f"{CLIENT} <<<'SELECT @@max_heap_table_size'", poll=True) == "67108864"
+    undo()
+    configure("")
+    assert as_local_superuser("db1", "SELECT @@max_heap_table_size; RESET PERSIST") == "33554432"
+
+
 @pytest.mark.engines("mysql", "mariadb")
 def test_a_host_without_the_servers_tmpdir_cannot_join():
     run("db1", "install -d -o mysql /var/lib/mysql-tmp")

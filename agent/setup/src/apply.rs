@@ -122,7 +122,11 @@ pub(crate) fn start(plan: &Plan) -> anyhow::Result<()> {
 fn remove_cache_parameter(config: &Config) -> anyhow::Result<()> {
     let file = config.database.as_ref().and_then(|database| database.server_settings_file.as_ref());
     let Some(path) = file.filter(|path| is_shareable(path)) else { return Ok(()) };
-    let text = config_text::without_keys(&read(path)?, &["shared_buffers", "innodb_buffer_pool_size"]);
+    let migrated = read(path)?;
+    let text = config_text::without_keys(&migrated, &["shared_buffers", "innodb_buffer_pool_size"]);
+    if text != migrated {
+        eprintln!("--cache-mb replaces the old server's cache size.");
+    }
     write(&File::new(path, Readers::AgentAndArchiver, text))
 }
 

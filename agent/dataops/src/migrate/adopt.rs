@@ -273,6 +273,10 @@ async fn resume(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal:
     let members: Vec<MemberId> =
         config.members.iter().filter(|member| !member.witness).map(|member| MemberId(member.id)).chain([me]).collect();
     journal.advance(Step::CreatingAccounts, &directory)?;
+    // From this step on, a rollback restores the saved files.
+    if journal.saved_files.contains_key(journal::PERSISTED_FILE) {
+        fs::if_exists(fs::remove_file(journal.to.join(journal::PERSISTED_FILE))).context(journal::PERSISTED_FILE)?;
+    }
     let setup = async {
         let server = TemporaryServer::open(&config, me, &journal.to, "adopt").await?.on_original_data();
         server.engine().adopt(server.host(), &members, &journal.source_profile).await?;

@@ -19,6 +19,8 @@ const FILE: &str = "adoption.json";
 
 /// PostgreSQL files that Regent rewrites at every start.
 const OVERWRITTEN_FILES: [&str; 4] = ["pg_hba.conf", "pg_ident.conf", "postgresql.auto.conf", "postgresql.conf"];
+/// MySQL's `SET PERSIST` values. They become parameters of all members, which this file would override on one.
+pub(super) const PERSISTED_FILE: &str = "mysqld-auto.cnf";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -124,10 +126,12 @@ impl Journal {
     }
 
     pub(super) fn save_config_files(&mut self, engine: EngineKind) -> anyhow::Result<()> {
-        if engine != EngineKind::Postgres {
-            return Ok(());
-        }
-        for name in OVERWRITTEN_FILES {
+        let names: &[&str] = match engine {
+            EngineKind::Postgres => &OVERWRITTEN_FILES,
+            EngineKind::Mysql => &[PERSISTED_FILE],
+            EngineKind::Mariadb => &[],
+        };
+        for &name in names {
             let path = self.from.join(name);
             let text = match read_config_file(&self.from, name) {
                 Ok(bytes) => Some(SavedFile::from(bytes)),
