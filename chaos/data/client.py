@@ -1,6 +1,7 @@
 """A server as its own client programs see it."""
 
-from collections.abc import Iterator
+import subprocess
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -42,6 +43,18 @@ class Client:
             self.command("psql", "-XqtA", "--set=ON_ERROR_STOP=1", "app") if POSTGRES else self.command(ENGINE, "-NBn", "app")
         )
         return ["env", *(f"{name}={value}" for name, value in _ENV.items()), *client]
+
+    @contextmanager
+    def connected(self) -> Iterator[Callable[[str], None]]:
+        """Keeps one session open, and yields a function that runs a statement without output in it."""
+        with subprocess.Popen(self.session(), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as process:
+
+            def ask(statement: str) -> None:
+                assert process.stdin and process.stdout
+                process.stdin.write(f"{statement}; SELECT 1;\n")
+                assert process.stdout.readline() == "1\n"
+
+            yield ask
 
     def sql(self, text: str, database: str = "app", force: bool = False) -> str:
         """Returns the rows, with tabs between the values. `force` goes on after an error."""

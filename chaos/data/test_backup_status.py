@@ -52,6 +52,15 @@ def test_a_backup_that_fails_on_a_replica_shows_through_every_member():
         wait_green(cluster)
 
 
+def test_a_drill_before_the_first_backup_is_refused_and_not_recorded():
+    with Cluster() as cluster:
+        cluster.config["backup"]["scratch"] = scratch = directory()
+        scratch.chmod(0)
+        wait_archived(cluster.start())
+        assert "[NoBaseBackup]" in error_of(lambda: cluster.first.regent("restore", "--drill"))
+        assert not list(cluster.store.glob("**/drill*"))
+
+
 def test_after_a_key_change_the_new_key_alone_restores():
     with Cluster() as cluster:
         key = cluster.config["backup"]["key_file"] = new_key(cluster.home / "key")

@@ -77,3 +77,11 @@ def test_drill_that_compares_nothing_does_not_count_as_passed(cluster):
     wait_for("the journal's entry", lambda: "but compared no rows" in cluster.ctl("audit"))
     assert "The drill passed" in drill(cluster)
     wait_for_status(cluster, "the next drill", lambda seen: "drill_not_compared" not in seen)
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_drill_compares_the_other_tables_if_one_is_locked(cluster):
+    cluster.db.sql("CREATE TABLE held (id int PRIMARY KEY); INSERT INTO held VALUES (1)")
+    with cluster.db.connected() as ask:
+        ask("BEGIN; LOCK TABLE held" if POSTGRES else "LOCK TABLES held WRITE")
+        assert "Equal to the primary's" in drill(cluster)

@@ -175,10 +175,12 @@ fn causes(error: &anyhow::Error) -> regent_core::Reasons {
     regent_core::Reasons::parse(&format!("{error:#}"))
 }
 
-/// Records a failed drill if no backup can be restored. Ignores errors that say nothing about the backups, such as a wrong --key.
+/// Records a failed drill if no backup can be restored. Ignores errors that say nothing about the backups, such as a wrong --key,
+/// or a first drill before the first backup.
 pub(super) async fn record_unrestorable(member: &str, error: &anyhow::Error) {
     if let Some(Unrestorable { backups: Some(history), .. }) = error.downcast_ref()
         && !causes(error).has(Reason::BackupKeyInvalid)
+        && !(causes(error).has(Reason::NoBaseBackup) && matches!(history.last_drill().await, Ok(None)))
     {
         record_planning_failure(history, member, error).await;
     }

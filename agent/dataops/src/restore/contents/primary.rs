@@ -42,10 +42,12 @@ impl Primary {
     /// `None` if the chunk cannot be compared. Every commit that was logged before the call is visible to the read.
     pub(super) async fn read(&self, chunk: &TableChunk) -> anyhow::Result<Option<ChunkRead>> {
         let look = VerifyRequest::Look { piece: chunk.clone(), settled: true, reach: None, digest_version: self.digest_version };
-        Ok(match self.ask(&DrillRequest::Verify(Box::new(look))).await? {
-            Reply::Look(read @ ChunkRead { seen: ChunkDigest::Rows { .. }, .. }) => Some(read),
-            _ => None,
-        })
+        match self.ask(&DrillRequest::Verify(Box::new(look))).await {
+            Ok(Reply::Look(read @ ChunkRead { seen: ChunkDigest::Rows { .. }, .. })) => Ok(Some(read)),
+            Ok(_) => Ok(None),
+            // If the primary still lists its tables, only this one is in the way, for example with a lock.
+            Err(error) => self.tables().await.map(|_| None).map_err(|_| error),
+        }
     }
 
     pub(super) async fn retain_unchanged(&self, chunks: &mut Vec<(TableChunk, ChunkDigest)>) -> anyhow::Result<()> {
