@@ -463,7 +463,7 @@ fn run_with_supervisor(args: &AgentArgs) -> anyhow::Result<()> {
             command.arg("--root").arg(root);
         }
         command.arg("--").args(&supervisor.command);
-        children.supervisor = Some(rustix::process::Pid::from_child(&command.spawn()?));
+        children.start_supervisor(&mut command, &supervisor.socket)?;
     }
     let has_backups = config.backup.is_some() || config::Config::load(path).is_ok_and(|config| config.backup.is_some());
     if has_backups && config.database.is_some() || config.is_backup_host() {

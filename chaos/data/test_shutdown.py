@@ -5,7 +5,6 @@ import os
 import re
 import shutil
 import signal
-import subprocess
 import time
 from contextlib import contextmanager
 from pathlib import Path
@@ -92,17 +91,6 @@ def no_crash(cluster):
         assert not UNCLEAN.findall(log.read_bytes()[size:].decode(errors="replace")), log
 
 
-@contextmanager
-def session(client):
-    with subprocess.Popen(client.session(), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as process:
-
-        def ask(statement):
-            process.stdin.write(f"{statement}; SELECT 1;\n")
-            assert process.stdout.readline() == "1\n"
-
-        yield ask
-
-
 def notifications(cluster):
     lines = (line for file in cluster.home.glob("m*/agent/journal/*.jsonl") for line in file.read_text().splitlines())
     return {line for line in lines if re.search('"(firing|notify)":true', line) and "volume_full" not in line}
@@ -142,7 +130,7 @@ def test_stop_while_paused_with_a_member_down_and_a_table_locked(cluster):
     down = replicas(cluster)[-1]
     down.stop()
     cluster.ctl("pause")
-    with no_crash(cluster), session(cluster.db) as ask:
+    with no_crash(cluster), cluster.db.connected() as ask:
         ask("BEGIN; LOCK TABLE written" if POSTGRES else "LOCK TABLES written WRITE")
         print(cluster.ctl("stop", "--yes"))
         wait_for("the absent member's name", lambda: ctl(cluster, "stop")["unreachable"] == [down.name])
@@ -205,7 +193,7 @@ def test_power_off_acknowledges_no_commit_that_waits_for_a_replica(cluster):
 def test_reload_takes_a_new_binary_and_keeps_the_server(cluster):
     epoch = ctl(cluster, "list")["epoch"]
     install(cluster, PROGRAMS)
-    with no_crash(cluster), writing(cluster.db.session, cluster.db.sql), session(cluster.primary().admin()) as ask:
+    with no_crash(cluster), writing(cluster.db.session, cluster.db.sql), cluster.primary().admin().connected() as ask:
         ask("BEGIN")
         for member in cluster.members:
             binary = Path(f"/proc/{member.process.pid}/exe")
@@ -222,7 +210,7 @@ def test_reload_refuses_a_bad_configuration(cluster):
     member = cluster.first
     command, file = member.command("reload"), member.write_config()
     good = json.loads(file.read_text())
-    with session(cluster.db) as ask:
+    with cluster.db.connected() as ask:
         ask("BEGIN")
         for change, message in [
             ({"no_such_key": 1}, "no_such_key"),
@@ -249,3 +237,13 @@ def test_an_older_agent_can_return_after_a_stop_and_prevents_the_next(cluster):
     wait_in_sync(cluster)
     assert f"upgrade those of {member.name}" in error_of(lambda: cluster.ctl("stop", "--yes"))
     member.stop()
+
+
+def test_run_ends_if_its_supervisor_cannot_start():
+    cluster = Cluster(backups=False)
+    cluster.config["supervisor"] = {
+        "socket": cluster.first.home / "s",
+        "command": [cluster.install.server],
+        "user": "no-such-user",
+    }
+    assert error_of(lambda: run("timeout", "30", *cluster.first.command("run"))).endswith("has ended [SupervisorFailed]\n")
