@@ -51,6 +51,12 @@ def test_each_role_is_refused_what_is_above_it(cluster):
         assert [status(cluster, token, "GET", path) for token in ("", cluster.tokens["auditor"])] == [401, 200]
 
 
+def test_a_wrong_token_gets_the_public_status_and_is_recorded(cluster):
+    assert [status(cluster, "", "GET", "history"), status(cluster, "wrong", "GET", "cluster")] == [200, 200]
+    wait_for_entry(cluster, actor=None, status=401, action="GET /cluster")
+    assert "GET /history" not in cluster.ctl("audit")
+
+
 def test_a_revoked_token_ends_at_once(cluster):
     token = cluster.token("create", "guest")
     assert status(cluster, token, "GET", "journal") == 200

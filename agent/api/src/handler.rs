@@ -90,7 +90,7 @@ impl Handler {
             );
         }
         if is_read && public::PATHS.contains(&path) {
-            return self.handle_public(path, &head.headers, peer).await;
+            return self.handle_public(&head, path, &query, peer).await;
         }
         let (methods, private): (_, &[Method]) = match path {
             "/config" => ("GET, HEAD, PATCH, PUT", &[Method::PATCH, Method::PUT]),

@@ -118,7 +118,7 @@ impl Handler {
         self.diagnostics.as_deref().ok_or_else(not_joined_error)
     }
 
-    fn record(&self, request: Request) {
+    pub(super) fn record(&self, request: Request) {
         if let Some(diagnostics) = &self.diagnostics {
             diagnostics.record_request(request, None);
         }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use hyper::StatusCode;
 use hyper::body::Bytes;
-use hyper::header::HeaderValue;
-use hyper::{HeaderMap, StatusCode};
+use hyper::header::{AUTHORIZATION, HeaderValue};
+use hyper::http::request::Parts;
 use prometheus::TextEncoder;
 use regent_access::Role;
 use regent_core::member_names::MemberNames;
@@ -18,7 +19,7 @@ use crate::auth::Peer;
 use crate::body::{Reply, error_reply, reply};
 use crate::health::Check;
 use crate::query::Query;
-use crate::{config, patroni};
+use crate::{audit, config, patroni};
 
 pub(super) const PATHS: [&str; 8] = ["/patroni", "/cluster", "/history", "/config", "/metrics", "/backups", "/restore", "/site"];
 
@@ -45,11 +46,15 @@ impl Handler {
     }
 
     /// Answers a read of one of [`PATHS`]. A caller with wrong credentials counts as anonymous, so that a monitoring system with
-    /// a stale token still gets the status.
-    pub(super) async fn handle_public(&self, path: &str, headers: &HeaderMap, peer: Peer) -> Reply {
-        let caller = timeout(TOKEN_TIMEOUT, self.auth.authenticate(peer, headers)).await;
-        if matches!(caller, Ok(Ok(caller)) if caller.role >= Role::View) {
-            return self.read_status(path, Audience::Authenticated).await;
+    /// a stale token still gets the status. The reply would confirm a guessed token, so a wrong one is audited.
+    pub(super) async fn handle_public(&self, head: &Parts, path: &str, query: &Query, peer: Peer) -> Reply {
+        match timeout(TOKEN_TIMEOUT, self.auth.authenticate(peer.clone(), &head.headers)).await {
+            Ok(Ok(caller)) if caller.role >= Role::View => return self.read_status(path, Audience::Authenticated).await,
+            Ok(Err((StatusCode::UNAUTHORIZED, reason))) if head.headers.contains_key(AUTHORIZATION) => {
+                let refusal = error_reply(StatusCode::UNAUTHORIZED, &reason);
+                self.record(audit::complete_entry(audit::begin_entry(head, query, &peer), path, &refusal).await);
+            }
+            _ => {}
         }
         let mut reply = self.read_status(path, Audience::Anonymous).await;
         reply.headers_mut().insert("regent-details", HeaderValue::from_static("withheld"));
