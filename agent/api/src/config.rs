@@ -18,7 +18,7 @@ pub(crate) fn apply(body: Value, current: &Settings, engine: EngineKind, merge: 
         clear_derived_timings(&mut defaults);
     }
     let mut merged = if merge { json!(current) } else { defaults.clone() };
-    if tolerance != current.stall_tolerance_ms {
+    if tolerance != current.stall_tolerance_ms || body.get(STALL_TOLERANCE).is_some_and(Value::is_null) {
         clear_derived_timings(&mut merged);
     }
     merged["acknowledge"] = json!(current.acknowledge);
@@ -37,7 +37,7 @@ pub(crate) fn apply(body: Value, current: &Settings, engine: EngineKind, merge: 
 
 /// Parses the settings. Serde's type errors name no field, so the field is found by parsing each one alone.
 fn parse(merged: &Value) -> Result<InitialSettings, ActError> {
-    let parse = |value: Value| serde_json::from_value::<InitialSettings>(value).map_err(|error| error.to_string());
+    let parse = |value: Value| serde_json::from_value::<InitialSettings>(value).map_err(|error| InitialSettings::explain(&error));
     parse(merged.clone()).map_err(|error| {
         let mut fields = merged.as_object().into_iter().flatten();
         let culprit = fields.find(|(name, value)| parse(json!({ *name: value })).is_err_and(|own| own == error));
@@ -112,6 +112,12 @@ mod tests {
     }
 
     #[test]
+    fn resetting_the_stall_tolerance_resets_an_overridden_lease() {
+        let tuned = patched(&settings_with_tolerance(5000), json!({ STALL_TOLERANCE: 5000, "lease_ms": 20_000 }));
+        assert_eq!(patched(&tuned, json!({ STALL_TOLERANCE: null })), settings_with_tolerance(5000));
+    }
+
+    #[test]
     fn timings_from_a_client_that_predates_stall_tolerance_are_applied() {
         assert_eq!(patched(&settings_with_tolerance(5000), json!({ "lease_ms": 1000 })), Settings::fast());
         let mut edited = to_json(&settings_with_tolerance(5000));
@@ -176,6 +182,7 @@ mod tests {
             let error = apply(json!({ key: "5s" }), &settings_with_tolerance(5000), EngineKind::Mysql, true)
                 .expect_err("apply a value of the wrong type");
             assert!(error.to_string().starts_with(key), "{error}");
+            assert!(!["u32", "u64"].iter().any(|name| error.to_string().contains(name)), "{error}");
         }
     }
 

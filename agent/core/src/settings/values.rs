@@ -9,6 +9,16 @@ use crate::ids::EngineKind;
 /// The other settings are derived from these, so a reader should always see them.
 const ALWAYS_LISTED: [&str; 2] = ["settings.durability", "settings.stall_tolerance_ms"];
 
+impl InitialSettings {
+    /// A parse error without the names of Rust's types.
+    #[must_use]
+    pub fn explain(error: &serde_json::Error) -> String {
+        ["u64", "u32"]
+            .iter()
+            .fold(error.to_string(), |text, name| text.replace(&format!("expected {name}"), "expected a whole number"))
+    }
+}
+
 impl Settings {
     /// The settings that differ from their default or derived values, with keys such as `settings.failover.max_lag`.
     #[must_use]
@@ -45,7 +55,8 @@ impl Settings {
             let value = serde_json::from_str(text).unwrap_or_else(|_| json!(text));
             let alone = name.rsplit('.').fold(value.clone(), |inner, name| json!({ name: inner }));
             // Serde's type errors name no field. This also rules out a key below a plain value.
-            serde_json::from_value::<InitialSettings>(alone).map_err(|error| format!("{key}: {error}"))?;
+            serde_json::from_value::<InitialSettings>(alone)
+                .map_err(|error| format!("{key}: {}", InitialSettings::explain(&error)))?;
             if value.is_object() || value.is_array() {
                 return Err(format!("{key}: set each key below it"));
             }
