@@ -217,7 +217,9 @@ fn outage(entries: &[Entry], gap: &Range<u64>) -> Outage {
 fn is_stall(entries: &[Entry], gap: &Range<u64>) -> bool {
     let spans = entries.iter().filter_map(|entry| if let Event::Writable(span) = entry.event { Some(span) } else { None });
     let mut spans = spans.filter(|span| span.direct && span.to_ms >= gap.start);
-    let Some((before, after)) = spans.next().zip(spans.next()) else { return false };
+    let Some(before) = spans.next() else { return false };
+    // A new member may have inherited a span twice.
+    let Some(after) = spans.find(|span| span.from_ms != before.from_ms) else { return false };
     (before.to_ms..after.from_ms) == *gap && before.epoch == after.epoch && after.after_stall
 }
 

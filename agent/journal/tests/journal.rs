@@ -218,6 +218,13 @@ fn outage_during_a_commit_stall_is_classified_as_not_writable() {
 }
 
 #[test]
+fn span_that_was_inherited_twice_keeps_the_cause_of_a_stall() {
+    let after = Span { from_ms: 11_000, to_ms: 100_000, epoch: Epoch(1), direct: true, after_stall: true };
+    let entries = vec![writable(0, 10, 1, true), writable(0, 10, 1, true), (after.to_ms, Event::Writable(after))];
+    assert_eq!(report(entries).outages[0].cause, Cause::NotWritable);
+}
+
+#[test]
 fn deletion_of_expired_backups_is_reported_once_with_its_outcome() {
     let disposal = |at_ms, finished| (at_ms, Event::Disposal(Disposal { finished, ..Disposal::default() }));
     let rows = export::report_rows(&report(vec![disposal(1, false), disposal(2, true), disposal(2, false)]));

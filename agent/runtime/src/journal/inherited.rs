@@ -21,6 +21,8 @@ use crate::shared::Shared;
 const COMPLETE: &str = "complete";
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A copy that keeps failing is logged as a warning once an hour.
+const ATTEMPTS_PER_WARNING: usize = 360;
 /// Keeps a reply small, because lease renewals share its connection.
 const PAGE_ENTRIES: usize = 100;
 
@@ -62,6 +64,9 @@ impl Journal {
             let Some(source) = older.get(attempt % older.len().max(1)) else { return };
             match self.copy_from(&shared, *source, started_seq).await {
                 Ok(()) => return,
+                Err(error) if (attempt + 1) % ATTEMPTS_PER_WARNING == 0 => {
+                    tracing::warn!(%error, "Cannot copy the journal of an older member");
+                }
                 Err(error) => tracing::debug!(%error, "Cannot copy the journal of an older member yet"),
             }
         }
