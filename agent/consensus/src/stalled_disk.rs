@@ -121,13 +121,15 @@ async fn read_index_latency(leader: &Raft) -> Duration {
 async fn leader_keeps_its_majority_while_all_follower_disks_stall() {
     let mut tasks = JoinSet::new();
     let members = start_members(&mut tasks).await;
+    let before = members[0].raft.client_write(Command::Pause { paused: true }).await.unwrap().log_id.index;
     for member in &members[1..] {
+        member.raft.wait(Some(TIMEOUT)).applied_index_at_least(Some(before), "the earlier entries").await.unwrap();
         member.faults.stall_ms.store(STALL_MS, Ordering::SeqCst);
     }
     let leader = members[0].raft.clone();
     let proposed = tokio::spawn(async move { leader.client_write(Command::Pause { paused: false }).await });
     // Both followers have the entry in memory, but not on disk.
-    let last = members[0].raft.metrics().borrow_watched().last_log_index.max(Some(1));
+    let last = Some(before + 1);
     for member in &members[1..] {
         member.raft.wait(Some(TIMEOUT)).metrics(|metrics| metrics.last_log_index >= last, "the new entry").await.unwrap();
     }

@@ -152,7 +152,7 @@ fn rejection_reason(
     required: &[&Position],
     primary_position: Option<&Position>,
 ) -> Option<String> {
-    let info = state.members.get(&id)?;
+    let Some(info) = state.members.get(&id) else { return Some("is not a member".to_owned()) };
     if info.tags.nofailover {
         return Some("tagged nofailover".to_owned());
     }

@@ -37,6 +37,12 @@ fn reply_of_an_asynchronous_replica_does_not_count_toward_the_failover_quorum() 
 }
 
 #[test]
+fn reply_of_a_removed_member_makes_it_no_candidate() {
+    let replies = [(B, candidate(9)), (C, candidate(9)), (MemberId(4), candidate(10))];
+    assert_ne!(chosen_member(&serving_cluster(), &replies), Some(MemberId(4)));
+}
+
+#[test]
 fn candidate_must_have_the_writes_of_a_nofailover_replica() {
     let mut state = serving_cluster();
     state.members.insert(B, member_info(Tags { nofailover: true, ..Tags::default() }));

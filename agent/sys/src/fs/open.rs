@@ -61,7 +61,7 @@ impl OpenOptions {
 
     /// Creates the file, and fails if the name is taken.
     pub fn create_new(&mut self, create_new: bool) -> &mut Self {
-        self.flag(OFlags::CREATE | OFlags::EXCL, create_new)
+        if create_new { self.flag(OFlags::CREATE | OFlags::EXCL, true) } else { self.flag(OFlags::EXCL, false) }
     }
 
     /// Also accepts a FIFO, which may block until its other end is opened.

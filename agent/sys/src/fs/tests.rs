@@ -133,3 +133,9 @@ fn directory_entries_can_be_inspected_after_their_iterator_is_gone() {
     let sizes: Vec<_> = entries.iter().map(|entry| (entry.file_name(), entry.metadata().unwrap().len())).collect();
     assert_eq!(sizes, [("secret".into(), "data".len() as u64)]);
 }
+
+#[test]
+fn turning_create_new_off_leaves_create_on() {
+    let dir = tempfile::tempdir().unwrap();
+    OpenOptions::new().write(true).create(true).create_new(false).open(dir.path().join("file")).unwrap();
+}
