@@ -3,8 +3,9 @@
 //! A read is tried at every address. A change is tried at the next address only if it was certainly not accepted: no connection,
 //! or a plain 503. If a change was sent and gets no reply, its outcome is unknown.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -39,6 +40,8 @@ pub(crate) struct Client {
     /// Whether control characters are removed from replies.
     sanitizes_replies: bool,
     token_use: Arc<TokenUse>,
+    /// The addresses whose last request got no reply. They are tried last, so that a lost host delays a command only once.
+    silent: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// Token state shared by all clients of one command.
@@ -64,7 +67,13 @@ impl Client {
     pub(crate) fn new(connection: Connection, args: &Args) -> Self {
         let without_tls = args.token_without_tls || matches!(args.command, Command::Doctor(_));
         let token_use = Arc::new(TokenUse { without_tls: without_tls.into(), is_unreadable: false.into() });
-        Self { connection, authenticates_reads: false, sanitizes_replies: args.output == Output::Table, token_use }
+        Self {
+            connection,
+            authenticates_reads: false,
+            sanitizes_replies: args.output == Output::Table,
+            token_use,
+            silent: Arc::default(),
+        }
     }
 
     /// A client that keeps control characters, for replies that do not go to the terminal.
@@ -258,9 +267,15 @@ impl Client {
     }
 
     async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
-        let mut failures = Vec::new();
-        for address in &self.connection.addresses {
-            match self.send_with_tokens(address, &method, path, body).await.and_then(decode) {
+        let (mut failures, mut addresses) = (Vec::new(), Vec::from_iter(&self.connection.addresses));
+        addresses.sort_by_cached_key(|address| self.silent().contains(&address.authority));
+        for address in addresses {
+            let reply = self.send_with_tokens(address, &method, path, body).await.and_then(decode);
+            match reply {
+                Ok(_) => self.silent().remove(&address.authority),
+                Err(_) => self.silent().insert(address.authority.clone()),
+            };
+            match reply {
                 Ok((StatusCode::SERVICE_UNAVAILABLE, value)) => {
                     failures.push(format!("{}: {}", address.authority, error_message(&value, StatusCode::SERVICE_UNAVAILABLE)));
                 }
@@ -278,6 +293,10 @@ impl Client {
         }
         let hint = "check that an agent runs there, or name another member with --address host:port";
         Err(Failure::Unreachable(format!("no member could answer: {}: {hint}", failures.join("; "))))
+    }
+
+    fn silent(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.silent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tries each token in turn. This is safe, because a change whose token was refused was not applied.
