@@ -69,7 +69,7 @@ pub struct Catalogue {
 pub enum RecoveryTarget {
     /// The end of the archive.
     Latest,
-    /// Exactly what was committed up to this time, by the primary's clock.
+    /// Exactly what was committed before this time, by the primary's clock.
     At(Timestamp),
     /// Everything before this transaction: a GTID, or on PostgreSQL a transaction ID or an LSN.
     Before(String),

@@ -95,7 +95,9 @@ pub fn removal_obstacle(state: &ClusterState, roster: &Roster, member: MemberId,
         return Some(format!("there is no member {member}"));
     }
     if state.primary.as_ref().is_some_and(|primary| primary.member == member) {
-        return Some(format!("{member} is the primary: switch over first"));
+        let remedy =
+            if state.is_declared_lost(member) { "it is lost, so run `regentctl failover` first" } else { "switch over first" };
+        return Some(format!("{member} is the primary: {remedy}"));
     }
     // It would end as a primary that is marked for removal, and can neither stay nor leave.
     let switchover = state.switchover.as_ref().filter(|pending| pending.epoch == state.epoch && pending.heir.is_empty());

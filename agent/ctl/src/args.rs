@@ -518,7 +518,7 @@ pub(crate) struct RestoreTo {
     /// Restore to the end of the WAL or binlog archive.
     #[arg(long)]
     pub(crate) latest: bool,
-    /// Restore exactly the transactions committed up to this time, such as 2026-11-21T10:00:00Z or "2026-11-21 11:00:00+01".
+    /// Restore exactly the transactions committed before this time, such as 2026-11-21T10:00:00Z or "2026-11-21 11:00:00+01".
     #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<String>,
     /// Restore everything before this transaction: a GTID, or a PostgreSQL transaction ID or LSN.

@@ -256,7 +256,7 @@ mod tests {
         let mut status = Status::new(status, String::new());
         assert_eq!(
             format_summary(&status, now),
-            "backups: restorable up to 4 s ago, newest base backup 5 h ago, no restore drill yet, 3.0 GB"
+            "backups: restorable up to 4 s ago, newest base backup 5 h ago, no restore drill yet, 3.0 GiB"
         );
         assert!(
             format_recovery_window(&status).ends_with("1970-01-12T08:46:41Z to 1970-01-12T13:46:36Z, to any second"),

@@ -84,7 +84,7 @@ fn main() -> ExitCode {
     {
         return token::run(command, args.output).map_or_else(|failure| report_failure(&failure, None), |()| ExitCode::SUCCESS);
     }
-    // In scripts, the address in use is printed only with `--verbose` or after a failure.
+    // In scripts, the address in use is printed only with `--verbose` or after a failure that it may explain.
     let show_source = args.verbose || (args.output == Output::Table && std::io::stdout().is_terminal());
     let connection = match &target {
         Some(target) => Tunnels::find(target).map(|tunnels| Connection::tunneled(tunnels, &args)),
@@ -121,7 +121,7 @@ fn report_failure(failure: &Failure, source: Option<&String>) -> ExitCode {
     if let Some(hint) = terminal::details_hint(&failure.to_string()) {
         terminal::note(hint);
     }
-    if let Some(source) = source {
+    if let Some(source) = source.filter(|_| matches!(failure, Failure::Unreachable(_) | Failure::Denied(_))) {
         terminal::note(&format!("regentctl: {source}"));
     }
     ExitCode::from(failure.exit_code())

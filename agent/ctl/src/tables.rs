@@ -283,9 +283,9 @@ fn format_log_amount(amount: u64, view: &ClusterView) -> String {
     bytes(amount)
 }
 
-/// Formats a size as `3.2 MB`.
+/// Formats a size as `3.2 MiB`.
 pub(crate) fn bytes(amount: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = amount as f64;
     let mut unit = 0;
     while value >= 1024.0 && unit + 1 < UNITS.len() {

@@ -113,7 +113,9 @@ pub(crate) fn run(command: &TokenCommand, output: Output) -> Result<(), Failure>
             crate::print(output, &json!({ "revoked": name }), || format!("revoked {name}"))
         }
         TokenCommand::List(file) => {
-            let tokens = fs::read_to_string(&file.file).and_then(|text| NamedToken::parse_all(&text).map_err(io::Error::other));
+            let missing = || io::Error::other("there is no such file: --cluster lists the tokens in the cluster configuration");
+            let text = fs::if_exists(fs::read_to_string(&file.file)).and_then(|text| text.ok_or_else(missing));
+            let tokens = text.and_then(|text| NamedToken::parse_all(&text).map_err(io::Error::other));
             let all: Vec<_> = tokens.map_err(|error| file.failure(&error))?.into_iter().map(|token| token.identity).collect();
             let rows: Vec<_> = all.iter().map(|identity| [identity.name.clone(), identity.role.to_string()]).collect();
             crate::print(output, &all, || tables::plain(["NAME", "ROLE"], &rows))

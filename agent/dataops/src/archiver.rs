@@ -280,6 +280,7 @@ impl Archiver {
         tracing::info!(store = self.store.url(), "Archiving the WAL or binlog whenever this member is primary");
         let mut cause = StopCause::Shutdown;
         self.backups.resume(&mut self.status);
+        self.status.check_permissions(&self.config.cluster);
         let _restores = restores::RestoreWorker::start(&self.config_source, self.config.exchange());
         let tasks = tasks::TaskServer::start(&self.config_source, self.config.exchange());
         let journal = JournalArchive::open(&self.store, &self.config.cluster);

@@ -117,7 +117,7 @@ pub(crate) struct TargetArgs {
     /// Test the backups: restore everything into a temporary copy, compare a sample with the primary, and record the outcome.
     #[arg(long, conflicts_with = "in_place")]
     drill: bool,
-    /// Restore exactly the transactions committed up to this time, such as 2026-11-21T10:00:00Z or "2026-11-21 11:00:00+01".
+    /// Restore exactly the transactions committed before this time, such as 2026-11-21T10:00:00Z or "2026-11-21 11:00:00+01".
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
     /// Restore everything before this transaction: a GTID, or a PostgreSQL transaction ID or LSN.

@@ -42,7 +42,7 @@ pub(crate) struct RebuildOptions {
     /// Read the backup encryption key from this file.
     #[arg(long, value_name = "FILE", requires = "store")]
     key: Option<PathBuf>,
-    /// Restore what was committed up to this time. The default is everything that was archived.
+    /// Restore what was committed before this time. The default is everything that was archived.
     #[arg(long, value_name = "TIME", requires = "store")]
     at: Option<String>,
     /// Restore everything before this transaction: a GTID, or a PostgreSQL transaction ID or LSN.

@@ -106,7 +106,7 @@ impl Member {
     fn describe_problems(&self, now: Clocks) -> String {
         let mut problems = Vec::new();
         if self.supervisor.is_none() && !self.config.witness {
-            problems.push("the supervisor does not answer".to_owned());
+            problems.push(Reason::SupervisorFailed.tag("the supervisor does not answer"));
         }
         if self.is_suspended() {
             problems.push(Reason::ServerSuspended.tag("the server is suspended until a majority renews its lease"));

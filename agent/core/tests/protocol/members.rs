@@ -79,6 +79,15 @@ fn primary_cannot_retire_and_retiring_members_do_not_count_for_acks() {
 }
 
 #[test]
+fn removal_of_a_lost_primary_asks_for_a_failover() {
+    let mut state = cluster();
+    state.retiring.insert(A);
+    state.directories.remove(&A);
+    let obstacle = removal_obstacle(&state, &roster(&[B], &[]), A, true).expect("a refusal");
+    assert!(obstacle.contains("regentctl failover"), "{obstacle}");
+}
+
+#[test]
 fn member_that_a_switchover_may_promote_is_not_removed() {
     for (to, refused) in [(Some(B), ids(&[B])), (None, ids(&[B, C]))] {
         let mut state = cluster();

@@ -136,6 +136,45 @@ fn unreachable_address_is_skipped_and_verbose_prints_the_addresses() {
 }
 
 #[test]
+fn address_that_has_not_answered_is_not_asked_again() {
+    let (fixture, silent) = (Fixture::new(), std::net::TcpListener::bind("127.0.0.1:0").expect("listen"));
+    let addresses = format!("{},{}", silent.local_addr().expect("bound"), fixture.address);
+    let listed = run(fixture.directory.path(), &["-a", &addresses, "--timeout", "2s", "list"]);
+    assert!(listed.status.success(), "{}", stderr_of(&listed));
+    silent.set_nonblocking(true).expect("set the mode");
+    let first_line = |stream| BufReader::new(stream).lines().next().and_then(Result::ok).unwrap_or_default();
+    let requests: Vec<String> = silent.incoming().map_while(Result::ok).map(first_line).collect();
+    let was_asked = |path: &str| requests.iter().any(|request| request.contains(path));
+    assert!(was_asked("/cluster") && !was_asked("/config"), "{requests:?}");
+}
+
+#[test]
+fn address_is_named_only_after_a_failure_that_it_may_explain() {
+    let (fixture, (_socket, dead)) = (Fixture::new(), closed_port());
+    let source = stderr_of(&fixture.run(&["-v", "list"]));
+    fixture.fake.with_state(|state| state.error = Some(ActError::Conflict("it is busy".to_owned())));
+    let refused = stderr_of(&fixture.run(&["pause"]));
+    assert!(refused.contains("it is busy") && !refused.contains(&source), "{refused}");
+    let unreachable = stderr_of(&run(fixture.directory.path(), &["-a", &dead, "list"]));
+    assert!(unreachable.ends_with(&source.replace(&fixture.address.to_string(), &dead)), "{unreachable}");
+}
+
+#[test]
+fn list_says_that_durability_is_strict() {
+    let fixture = Fixture::new();
+    assert!(!stdout_of(&fixture.run(&["list"])).contains("strict"));
+    assert!(fixture.run(&["config", "set", "durability=strict"]).status.success());
+    assert!(stdout_of(&fixture.run(&["list"])).contains("durability is strict"));
+}
+
+#[test]
+fn missing_token_file_points_to_the_clusters_tokens() {
+    let home = tempfile::tempdir().expect("directory");
+    let listed = run(home.path(), &["token", "list", "--file", &home.path().join("missing").display().to_string()]);
+    assert!(!listed.status.success() && stderr_of(&listed).contains("--cluster"), "{}", stderr_of(&listed));
+}
+
+#[test]
 fn list_prefers_a_member_that_has_a_quorum() {
     let (isolated, connected) = (Fixture::new(), Fixture::new());
     isolated.fake.with_state(|state| state.cluster.leader = None);

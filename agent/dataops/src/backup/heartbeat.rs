@@ -38,7 +38,7 @@ impl Heartbeat {
     pub(crate) fn uploaded(&self, Progress { done, total }: Progress) {
         let last = *self.last_beat.lock().unwrap_or_else(PoisonError::into_inner);
         if last.is_none_or(|at| at.elapsed() >= MIN_INTERVAL) {
-            self.beat(&format!("uploaded {} of {} MB", done / 1_000_000, total.max(done) / 1_000_000));
+            self.beat(&format!("uploaded {} of {} MiB", done >> 20, total.max(done) >> 20));
         }
     }
 
@@ -68,7 +68,7 @@ impl Heartbeat {
             let size = tokio::task::spawn_blocking(size).await.unwrap_or(before);
             if size != before {
                 before = size;
-                self.beat(&format!("working on a local copy of {} MB", size / 1_000_000));
+                self.beat(&format!("working on a local copy of {} MiB", size >> 20));
             }
         }
     }

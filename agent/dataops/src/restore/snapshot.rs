@@ -81,7 +81,7 @@ pub struct Args {
     /// Restore the snapshot and replay to the end of the archive.
     #[arg(long)]
     latest: bool,
-    /// Restore the snapshot and replay the transactions committed up to this time.
+    /// Restore the snapshot and replay the transactions committed before this time.
     #[arg(long, value_name = "TIME", conflicts_with = "latest")]
     at: Option<String>,
     /// Restore the snapshot and replay everything before this transaction.

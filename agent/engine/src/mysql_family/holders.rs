@@ -90,8 +90,8 @@ fn holders_sql(kind: EngineKind, resource: Resource) -> String {
             by_session(&format!("SELECT id, SUM(size) AS amount FROM {spaces} AND {is_large} GROUP BY id"), "bytes")
         }
         _ => format!(
-            "SELECT CONCAT(client, ' with ', COUNT(*), ' sessions') AS holder FROM (SELECT CONCAT(user, '@', \
-             SUBSTRING_INDEX(host, ':', 1)) AS client FROM {list} WHERE {IS_CLIENT}) clients GROUP BY client ORDER BY COUNT(*) DESC"
+            "SELECT CONCAT(client, ' with ', COUNT(*), ' sessions, such as ', MIN(id)) AS holder FROM (SELECT id, \
+             CONCAT(user, '@', SUBSTRING_INDEX(host, ':', 1)) AS client FROM {list} WHERE {IS_CLIENT}) clients GROUP BY client ORDER BY COUNT(*) DESC"
         ),
     }
 }

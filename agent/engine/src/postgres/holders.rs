@@ -40,8 +40,8 @@ fn holders_sql(resource: Resource, user: &str) -> String {
         Resource::TemporarySpace => by_session(TEMPORARY_BYTES, "bytes", TEMPORARY_BYTES_MIN),
         // The server does not account for the others by session.
         _ => format!(
-            "SELECT format('%s with %s sessions', {client}, count(*)) AS holder FROM pg_stat_get_activity(NULL) a \
-             WHERE a.backend_type = 'client backend' GROUP BY a.usesysid, a.client_addr ORDER BY count(*) DESC LIMIT {HOLDERS_MAX}"
+            "SELECT format('%s with %s sessions, such as %s', {client}, count(*), min(a.pid)) AS holder \
+             FROM pg_stat_get_activity(NULL) a WHERE a.backend_type = 'client backend' GROUP BY a.usesysid, a.client_addr ORDER BY count(*) DESC LIMIT {HOLDERS_MAX}"
         ),
     }
 }

@@ -135,7 +135,8 @@ impl Postgres {
                 Ok(mut session) => session.run("CHECKPOINT").await,
                 Err(error) => Err(error),
             };
-            if let Err(error) = result {
+            // A server that has stopped meanwhile, as a drill's does, needs none.
+            if let Some(error) = result.err().filter(|error| error.fault != Fault::Unreachable) {
                 tracing::warn!(%error, "no checkpoint after the promotion");
             }
         });

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 
 /// Version of the envelope.
 const VERSION: u32 = 1;
+const STATE_IS_LOST: &str = "this member's durable state is lost. If another member serves, replace this one \
+    (docs/operate/members.md, 'Replace a member'); if none does, its data may be the only copy: put the file back, or keep the data \
+    and ask for help";
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Envelope {
@@ -37,20 +40,13 @@ impl RecordFile {
         let text = match fs::read_to_string(&self.path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.marker_path().exists() => {
-                return Err(format!(
-                    "{} is gone: this member's durable state is lost. If another member serves, replace this one (docs/operate/members.md, 'Replace a \
-                     member'); if none does, its data may be the only copy: put the file back, or keep the data and ask for help",
-                    self.path.display()
-                ));
+                return Err(format!("{} is gone: {STATE_IS_LOST}", self.path.display()));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Record::default()),
             Err(error) => return Err(format!("cannot read {}: {error}", self.path.display())),
         };
         let envelope: Envelope = serde_json::from_str(&text).map_err(|error| {
-            Reason::AgentStateInvalid.tag(format!(
-                "{} is damaged ({error}): this member's durable state is lost; remove its data and let it rejoin",
-                self.path.display()
-            ))
+            Reason::AgentStateInvalid.tag(format!("{} is damaged ({error}): {STATE_IS_LOST}", self.path.display()))
         })?;
         if envelope.version != VERSION {
             return Err(Reason::AgentStateInvalid.tag(format!(
@@ -127,6 +123,8 @@ mod tests {
         fs::write(dir.path().join("raft/identity.json"), "").expect("an identity");
         file.write(&Record::default()).expect("written");
         file.read().expect("read the record after a restart");
+        fs::write(&file.path, "{").expect("damaged");
+        assert!(file.read().expect_err("refused").contains("may be the only copy"));
         fs::remove_file(&file.path).expect("removed");
         assert!(file.read().expect_err("refused").contains("durable state is lost"));
         fs::remove_dir_all(dir.path().join("raft")).expect("removed");

@@ -187,6 +187,8 @@ async fn poll_peer(shared: &Shared, engine: &dyn DatabaseEngine, member: MemberI
         shared.client_rules.record_peer(member, has_rules.then_some(view.client_rules));
         shared.db_tls.set_peer(member, view.server_tls.as_deref());
         engine.replication_tls().set_peer(member, view.server_tls.map(|tls| *tls));
+    } else {
+        shared.client_rules.record_peer(member, None);
     }
 }
 

@@ -194,7 +194,7 @@ async fn check_replica(shared: &Shared, engine: &dyn DatabaseEngine, position: &
 
 fn lag_reason(status: &Status, blockers: &[String]) -> String {
     let Some(receiver) = &status.receiver else { return "it does not replicate yet".to_owned() };
-    let size = |bytes: u64| format!("{:.1} MB", bytes as f64 / 1e6);
+    let size = |bytes: u64| format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20));
     match (receiver.unapplied, receiver.unapplied_bytes) {
         _ if !blockers.is_empty() => format!("replay is blocked, probably by {}", blockers.join(" or ")),
         _ if !receiver.error.is_empty() => format!("replication fails ({})", receiver.error),

@@ -50,7 +50,11 @@ pub(super) fn check_quorum(facts: &Facts, view: &ClusterView) -> Verdicts {
     Ok(vec![if super::fencing::replaces_third_vote(facts) {
         ok(format!("{count}: each can fence the other and continue alone"))
     } else if voters.len() < 3 {
-        warning(at_risk, "Add members or a witness until there are three: `regentctl member add-hint`.")
+        let message = match voters[..] {
+            [only] => format!("only {} votes: there is no automatic failover if it is lost", only.name),
+            _ => at_risk,
+        };
+        warning(message, "Add members or a witness until there are three: `regentctl member add-hint`.")
     } else if connected.len() <= majority {
         failed(at_risk, REMEDY_REPAIR)
     } else {
@@ -92,7 +96,10 @@ pub(super) fn check_failover(facts: &Facts, view: &ClusterView) -> Verdicts {
 fn check_candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&MemberView>) -> Fact<Verdict> {
     let (is_sync, acks) = (view.sync.mode == SyncMode::Sync, view.sync.required_acks as usize);
     // A replica that must not be promoted still counts, because it can report its position.
-    let is_healthy = |one| matches!(Health::of(one, view).promotable, Answer::Yes | Answer::No(Reason::NotACandidate));
+    let is_healthy = |one| match Health::of(one, view).promotable {
+        Answer::No(Reason::NotReady) => only_drains(one),
+        promotable => matches!(promotable, Answer::Yes | Answer::No(Reason::NotACandidate)),
+    };
     replicas.retain(|one| is_connected(facts, one) && is_healthy(*one));
     // Any `needed` members of the sync set (the synchronous replicas) include one that has every acknowledged write.
     let needed = if is_sync { view.sync.members.len().saturating_sub(acks) + 1 } else { 1 };
@@ -121,6 +128,10 @@ fn check_candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&Member
     })
 }
 
+fn only_drains(member: &MemberView) -> bool {
+    member.draining && member.problems().iter().next().is_none()
+}
+
 pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
     let own = match facts.own_view(member) {
         Ok(own) => own,
@@ -136,13 +147,15 @@ pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
     let health = facts.cluster.as_ref().map(|view| Health::of(own, view));
     let verdict = if !is_connected(facts, member) {
         failed("its agent runs, but reaches no Raft leader", "Start the other agents, and open the peer port in both directions.")
-    } else if !own.why_not.is_empty() {
+    } else if !own.why_not.is_empty() && !only_drains(own) {
         failed(&own.why_not, remedy_for(&own.why_not, REMEDY_SEE_DOCS))
     } else if health.is_some_and(|health| health.streaming == Answer::No(Reason::ReplicaDisconnected)) {
         let message = Reason::ReplicaDisconnected.tag("not connected to the primary");
         failed(&message, remedy_for(&message, REMEDY_SEE_DOCS))
     } else if !is_witness(own) && !health.is_some_and(|health| health.has_all_data.is_yes()) {
         failed(state, "Wait if it is starting or recloning. Otherwise read `journalctl -u regent-supervisor` or `kubectl logs`.")
+    } else if !own.why_not.is_empty() {
+        warning(&own.why_not, "Wait a few seconds: it was the primary until just now.")
     } else if !member.standing.is_empty() && (member.standing != "learner" || facts.members().count() > 2) {
         // In a two-member cluster the second member stays a Raft learner, so that case causes no warning.
         warning(format!("a membership change is unfinished: {}", member.standing), "Follow it with `regentctl member list`.")

@@ -12,6 +12,7 @@ const REMEDY_RESTRICT_ACCESS: &str = "Give this cluster's directory in `backup.s
 /// Warns if every user on the member's host can read the backup directory. Ignores a member whose archiver sends no status,
 /// because the checks in [`super::backups`] already report that.
 pub(super) fn check_repository(facts: &Facts, member: &MemberView) -> Verdicts {
-    let is_open = facts.get(member, |agent| &agent.backups).is_ok_and(|status| status.world_readable);
-    Ok(is_open.then(|| warning("the backup directory is open to every local user", REMEDY_RESTRICT_ACCESS)).into_iter().collect())
+    let open = facts.get(member, |agent| &agent.backups).into_iter().filter(|status| status.world_readable);
+    let messages = open.map(|status| format!("the backup directory in {} is open to every local user", status.store));
+    Ok(messages.map(|message| warning(message, REMEDY_RESTRICT_ACCESS)).collect())
 }

@@ -101,6 +101,22 @@ fn doctor_reports_conditions_that_prevent_or_endanger_failover() {
 }
 
 #[test]
+fn draining_former_primary_is_only_a_warning() {
+    let drain = |view: &mut ClusterView| (view.members[2].draining, view.members[2].why_not) = (true, "draining".to_owned());
+    assert_problems(&facts_with_view(drain), "Warning members m3");
+}
+
+#[test]
+fn quorum_warning_names_the_only_voter_of_two_members() {
+    let facts = facts_with_view(|view| {
+        view.members.truncate(2);
+        view.members[1].standing = "learner".to_owned();
+    });
+    let quorum = run(&facts).findings.into_iter().find(|finding| finding.check == "quorum").unwrap();
+    assert_eq!(quorum.verdict.message, "only m1 votes: there is no automatic failover if it is lost");
+}
+
+#[test]
 fn stopped_cluster_fails_only_the_primary_check() {
     let stop = |view: &mut ClusterView| {
         view.stopped = true;
