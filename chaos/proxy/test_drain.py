@@ -68,15 +68,6 @@ def test_keep_sessions_remembers_a_frozen_proxy(cluster, proxy):
     wait_for("the proxy's answer", lambda: cluster.ctl("switchover", "--dry-run", "--keep-sessions"), seconds=30)
 
 
-def test_a_proxy_that_never_reports_only_delays_a_switchover(cluster):
-    url = f"https://127.0.0.1:{cluster.primary().ports['api']}/proxy/watch"
-    body = json.dumps({"proxy": 1, "name": "mute", "seen": None, "maintenance": True})
-    watch = ("curl", "-fsSk", "--noproxy", "*", "--oauth2-bearer", Path(SECRET).read_text().strip(), "-d", body, url)
-    with repeating(lambda: run(*watch), lambda: 0.2):
-        wait_for("the registration", lambda: "mute" in cluster.ctl("switchover", "--dry-run", "--drain-timeout=1s"))
-        switch_over(cluster, "--force")
-
-
 def test_an_obstacle_that_appears_after_the_survey_aborts_the_drain(cluster, proxy):
     slow, other = Session(proxy.port, "BEGIN"), Session(proxy.port)
     switching = background(error_of, lambda: cluster.ctl("switchover", "--yes", "--keep-sessions", "--drain-timeout=20s"))
@@ -146,3 +137,13 @@ def test_a_locked_table_does_not_close_other_sessions(cluster, proxy):
     switch_over(cluster)
     assert idle.value("current_setting('hidden.tenant')") == "a"
     locker.close()
+
+
+# Last, because the agents remember this proxy as silent, which would abort a later switchover that keeps sessions.
+def test_a_proxy_that_never_reports_only_delays_a_switchover(cluster):
+    urls = [f"https://127.0.0.1:{member.ports['api']}/proxy/watch" for member in cluster.members]
+    body = json.dumps({"proxy": 1, "name": "mute", "seen": None, "maintenance": True})
+    watch = ("curl", "-fsSk", "--noproxy", "*", "--oauth2-bearer", Path(SECRET).read_text().strip(), "-d", body, *urls)
+    with repeating(lambda: run(*watch), lambda: 0.2):
+        wait_for("the registration", lambda: "mute" in cluster.ctl("switchover", "--dry-run", "--drain-timeout=1s"))
+        switch_over(cluster, "--force")
