@@ -61,6 +61,14 @@ def test_a_drill_before_the_first_backup_is_refused_and_not_recorded():
         assert not list(cluster.store.glob("**/drill*"))
 
 
+def test_an_idle_cluster_restores_to_the_present():
+    with Cluster(2) as cluster:
+        start_with_one_backup(cluster)
+        for member in cluster.members:
+            member.regent("restore", "--dry-run", f"--at={cluster.db.now()}", "--only=app", f"--into-file={directory()}/app.sql")
+        cluster.ctl("restore", "--dry-run", f"--at={cluster.db.now()}")
+
+
 def test_after_a_key_change_the_new_key_alone_restores():
     with Cluster() as cluster:
         key = cluster.config["backup"]["key_file"] = new_key(cluster.home / "key")

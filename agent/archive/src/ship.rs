@@ -88,6 +88,8 @@ pub struct Shipper {
     is_sampler_early: bool,
     /// A gap that no round has reported yet. It is kept here because a failed round reports nothing.
     has_gap: bool,
+    /// The next round stores a piece even if nothing was written.
+    stores_idle_piece: bool,
 }
 
 /// The archiving state of one epoch.
@@ -117,7 +119,15 @@ impl Shipper {
     /// `data` is the server's data directory.
     #[must_use]
     pub fn new(history: BackupHistory, data: PathBuf) -> Self {
-        Self { history, data_dir: data, run: None, sampler: None, is_sampler_early: false, has_gap: false }
+        Self {
+            history,
+            data_dir: data,
+            run: None,
+            sampler: None,
+            is_sampler_early: false,
+            has_gap: false,
+            stores_idle_piece: false,
+        }
     }
 
     /// Continues with a sampler that has run since before this MariaDB member was promoted in `epoch`, so that the commits before
@@ -126,9 +136,15 @@ impl Shipper {
         (self.sampler, self.is_sampler_early) = (Some((epoch, sampler)), true);
     }
 
+    /// Makes the next round bring the archive up to its time, also on an idle server.
+    pub fn store_even_if_idle(&mut self) {
+        self.stores_idle_piece = true;
+    }
+
     /// Archives everything new. After an error, the next round continues the work.
     pub async fn round(&mut self, primary: &PrimaryInfo) -> Result<Shipped, Error> {
         let sampler = self.sampler(primary)?;
+        let idle_interval = if std::mem::take(&mut self.stores_idle_piece) { Duration::from_millis(1) } else { IDLE_INTERVAL };
         let mut run = match self.run.take().filter(|run| run.epoch == primary.reign) {
             Some(run) => run,
             None => self.begin(primary).await?,
@@ -171,7 +187,7 @@ impl Shipper {
             // After an error, the next round starts at the end of the archive.
             (run, batch) = read.await?;
             let is_idle = batch.bytes.is_empty() && run.gap_end.is_none();
-            if is_idle && (run.last_extent.is_none() || elapsed(run.archived_until, primary.asked) < IDLE_INTERVAL) {
+            if is_idle && (run.last_extent.is_none() || elapsed(run.archived_until, primary.asked) < idle_interval) {
                 shipped.complete = primary.asked.max(run.archived_until);
                 shipped.gap = std::mem::take(&mut self.has_gap);
                 self.run = Some(run);

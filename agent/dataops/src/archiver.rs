@@ -337,8 +337,12 @@ impl Archiver {
                 }
             };
             tokio::select! {
+                // The requester takes any later round for its own.
+                biased;
+                () = agent_requests::await_upload_request(&self.requests, self.config.exchange()) => {
+                    return self.primary.iter_mut().for_each(|tasks| tasks.shipper.store_even_if_idle());
+                }
                 () = sleep_until(next) => return,
-                () = agent_requests::await_upload_request(&self.requests, self.config.exchange()) => return,
                 () = shutdown::await_final_position(self.config.exchange()), if !has_final_position => return,
                 report = report => self.status.apply_report(report),
             }

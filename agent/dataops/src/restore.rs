@@ -269,6 +269,12 @@ async fn bootstrap_accounts(args: &Args, config: &Config, plan: &RestorePlan) ->
     Accounts::recorded(&store, plan, if args.rebuilds { regent_engine::superuser(config.engine) } else { application }).await
 }
 
+/// Whether the target may be a past time that the archive has not reached yet.
+fn is_beyond_archive(request: &SearchRequest, error: &anyhow::Error) -> bool {
+    matches!(request.target, RecoveryTarget::At(at) if at <= jiff::Timestamp::now())
+        && drill::causes(error).has(Reason::TargetOutOfRange)
+}
+
 /// Finds the backup for a recovery target.
 async fn plan_restore(args: &Args, config: &Config, request: &SearchRequest) -> anyhow::Result<RestorePlan> {
     let limits = if args.wish.drill { config.backup_limits() } else { config.restore_limits() };
@@ -277,7 +283,13 @@ async fn plan_restore(args: &Args, config: &Config, request: &SearchRequest) -> 
     // A drill tests the backup history that this member writes to, even if that history has an unresolved fork.
     let own = if args.wish.drill && args.from.is_none() { current_history(config).await } else { None };
     let selector = history::selector(config, args.from.as_deref(), args.founding.as_deref().or(own.as_deref())).await;
-    let mut plan = RestorePlan::create(&store, cluster, &selector, request).await?;
+    let mut plan = match RestorePlan::create(&store, cluster, &selector, request).await {
+        // The archive lags by up to an interval, and by up to a minute on an idle cluster.
+        Err(error) if args.from.is_none() && is_beyond_archive(request, &error) && contents::upload_now(config).await.is_ok() => {
+            RestorePlan::create(&store, cluster, &selector, request).await?
+        }
+        plan => plan?,
+    };
     let engine = plan.base.manifest.engine;
     ensure!(
         engine == config.engine,

@@ -32,7 +32,7 @@ const FORK_CONFIRM_DELAY: Duration = Duration::from_secs(3);
 pub(super) struct PrimaryTasks {
     record: HistoryRecord,
     history: BackupHistory,
-    shipper: Shipper,
+    pub(super) shipper: Shipper,
     /// The task that deletes expired backups. It starts after the first upload, so that a cloned cluster deletes nothing before
     /// it detects the fork.
     pub(super) retention: Option<Retention>,

@@ -224,6 +224,11 @@ fn judge(results: &[(&TableChunk, Option<u64>)], changing: &[Table]) -> Comparis
     comparison
 }
 
+/// Has the primary of a running cluster bring its archive up to the present.
+pub(super) async fn upload_now(config: &Config) -> anyhow::Result<()> {
+    Primary::new(config)?.upload().await
+}
+
 #[cfg(test)]
 mod tests {
     use regent_core::verify::ChunkEnd;

@@ -171,7 +171,7 @@ async fn attempt(
     }
 }
 
-fn causes(error: &anyhow::Error) -> regent_core::Reasons {
+pub(super) fn causes(error: &anyhow::Error) -> regent_core::Reasons {
     regent_core::Reasons::parse(&format!("{error:#}"))
 }
 
