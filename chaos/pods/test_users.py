@@ -74,6 +74,8 @@ def hand_made():
     SHOP.change(users=[{"name": "dba"}, *USERS], databases=[taken, BLOG, ODD])
     SHOP.wait_until_stalled("by hand")
     assert (states("users")["dba"], states("databases")["blogx1"], states("users")["blog"]) == ("Failed", "Failed", "Ready")
+    assert not PROD.exists("secret/shop-user-dba")
+    assert [entry["name"] for entry in SHOP.status()["users"] if "secret" not in entry] == ["dba"]
     apply(users=USERS, databases=[BLOG, ODD])
     SHOP.sql("SELECT 1", replace(admin, user="dba", password="by-hand", database="app" if POSTGRES else "information_schema"))
     assert "blogx1" in SHOP.sql(LIST_DATABASES, admin)

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIGroupList;
 use kube::api::ListParams;
 use kube::{Api, Client, Config, Resource};
 use serde::de::DeserializeOwned;
@@ -41,6 +42,10 @@ pub async fn call<T>(action: impl Into<String>, request: impl Future<Output = ku
         Ok(Err(source)) => Err(ApiError::Kube { what: action.into(), source: Box::new(source) }),
         Err(_) => Err(ApiError::Timeout(action.into())),
     }
+}
+
+pub(crate) fn is_openshift(groups: &APIGroupList) -> bool {
+    groups.groups.iter().any(|group| group.name == "security.openshift.io")
 }
 
 /// Reads one object with a list request that filters by name. That needs no `get` permission, only the `list` permission that a

@@ -38,6 +38,7 @@ use super::observed::ObservedState;
 use super::plan::{Plan, Step, name};
 use super::problem::Problem;
 use super::template::{self, MANAGER};
+use crate::client::{call, is_openshift};
 use crate::cluster::api::Objects;
 use crate::cluster::members::View;
 use crate::cluster::objects::{Kind, Object};
@@ -69,6 +70,8 @@ pub(super) struct Progress {
     has_certificate: bool,
     /// The passwords of the other site have replaced those that were observed.
     has_imported: bool,
+    /// The platform assigns the exporter's UID, and refuses any other.
+    has_assigned_uids: bool,
     /// The first pods must not start yet.
     is_held: bool,
 }
@@ -104,6 +107,9 @@ impl Platform<'_> {
         progress.report(services.map_err(|problem| problem.about("services")));
         Box::pin(self.prepare_logins(progress)).await;
         Box::pin(self.compare_passwords(stored, progress)).await;
+        let assigned = Box::pin(self.has_assigned_uids()).await;
+        progress.has_assigned_uids =
+            progress.report(assigned).unwrap_or_else(|| pod::exporter_uid(self.live.template()).is_some());
         let mut desired = pod::with_platform_fields(self.database, self.spec, self.live.template(), progress);
         super::proxy::set_max_lag(&mut desired, self.spec.proxy_reads.as_ref().map(|reads| reads.max_lag_seconds.unwrap_or(10)));
         self.carry_metadata(&mut desired, stored);
@@ -131,6 +137,7 @@ impl Platform<'_> {
     /// Each part runs even if another fails.
     pub(super) async fn finish(&self, progress: &mut Progress) {
         Box::pin(self.declare(progress)).await;
+        progress.name_published_secrets();
         progress.report_unavailable_passwords();
         let results = [
             Box::pin(self.guard_claims()).await,
@@ -141,6 +148,14 @@ impl Platform<'_> {
             Box::pin(self.promote(&mut progress.status)).await,
         ];
         progress.problems.extend(results.into_iter().filter_map(Result::err));
+    }
+
+    /// The API server is not asked once it has accepted a fixed UID.
+    async fn has_assigned_uids(&self) -> Result<bool, Problem> {
+        if self.spec.metrics.is_none() || pod::exporter_uid(self.live.template()).is_some_and(Value::is_number) {
+            return Ok(false);
+        }
+        Ok(is_openshift(&call("list the API groups", self.client.list_api_groups()).await?))
     }
 
     /// Whether no server has started yet.

@@ -13,6 +13,7 @@ use crate::database::observe::{credentials, secret_value};
 use crate::database::passwords::{DEFAULT_GRACE_S, parse_grace_period, rotation_request};
 use crate::database::plan::name;
 use crate::database::problem::Problem;
+use crate::database::serving::writable_pod;
 use crate::database::template::SPEC_HASH;
 use crate::names;
 
@@ -27,7 +28,7 @@ pub(super) struct Account {
     database: String,
 }
 
-/// An account whose Secret exists.
+/// An account with a password.
 pub(super) struct Login {
     pub(super) account: Account,
     pub(super) published: Credentials,
@@ -38,6 +39,12 @@ pub(super) struct Login {
     /// Why the user's own password is unavailable. The account keeps its present one, so that a revocation still takes effect.
     problem: Option<Problem>,
     found: Option<Secret>,
+}
+
+impl Login {
+    pub(super) fn has_secret(&self) -> bool {
+        self.found.is_some()
+    }
 }
 
 pub(super) fn of(database: &Database, spec: &PlatformSpec) -> Vec<Account> {
@@ -89,6 +96,21 @@ impl Progress {
         self.problems.push(problem.about(&format!("user {user}")));
     }
 
+    fn name_secret(&mut self, user: &str, secret: &str) {
+        self.status.users.iter_mut().filter(|entry| entry.name == user).for_each(|entry| secret.clone_into(&mut entry.secret));
+    }
+
+    pub(super) fn name_published_secrets(&mut self) {
+        let published = self.published_logins().map(|login| (login.account.spec.name.clone(), login.account.secret.clone()));
+        for (user, secret) in published.collect::<Vec<_>>() {
+            self.name_secret(&user, &secret);
+        }
+    }
+
+    pub(super) fn published_logins(&self) -> impl Iterator<Item = &Login> {
+        self.logins.iter().filter(|login| login.has_secret())
+    }
+
     pub(super) fn report_unavailable_passwords(&mut self) {
         let failed = self.logins.iter_mut().filter_map(|login| Some((login.account.spec.name.clone(), login.problem.take()?)));
         for (user, problem) in failed.collect::<Vec<_>>() {
@@ -109,9 +131,12 @@ impl Platform<'_> {
     }
 
     /// A generated password is stored in the Secret before the server gets it, so that an interrupted change resumes.
-    async fn prepare_login(&self, account: Account, progress: &Progress) -> Result<Login, Problem> {
+    async fn prepare_login(&self, account: Account, progress: &mut Progress) -> Result<Login, Problem> {
         let (user, request) = (&account.spec.name, rotation_request(self.database));
         let found = self.own_secret(&account.secret).await?;
+        if found.is_none() {
+            progress.name_secret(user, "");
+        }
         let stored = found.as_ref().map(credentials);
         let (own, problem) = match (self.own_password(account.spec.password_secret.as_ref()).await, &stored) {
             (Err(problem), Some(stored)) if !stored.is_edited() => (Some(stored.password.clone()), Some(problem)),
@@ -133,11 +158,20 @@ impl Platform<'_> {
             (published.next, published.asked) = (Some(new_password()), request.to_owned());
         }
         let (password, keep_s) = desired_password(&account.spec, &published, own);
+        let is_imported = imported.is_some();
         let mut login = Login { account, published, password, keep_s, problem, found };
-        if !login.published.is_edited() {
+        if !login.published.is_edited() && (is_imported || !self.awaits_server(&login)) {
             self.publish(&mut login).await?;
         }
         Ok(login)
+    }
+
+    /// A running server may refuse a new user, for example one that was made by hand, so its Secret waits for the answer. Pods and
+    /// the other site need the passwords of Regent's own accounts earlier.
+    fn awaits_server(&self, login: &Login) -> bool {
+        let is_new = !login.has_secret() && login.published.next.is_none();
+        let is_running = !self.is_standby() && self.observed.view.as_ref().and_then(writable_pod).is_some();
+        is_new && is_running && ![EXPORTER, SITE_LOGIN].contains(&login.account.spec.name.as_str())
     }
 
     /// Ignores the byte order mark and line break that an editor adds to a file.

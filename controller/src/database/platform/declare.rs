@@ -101,7 +101,7 @@ impl Platform<'_> {
             (published.next, published.old_until) = (None, until.map(|until| until.to_string()));
             self.publish(login).await?;
         }
-        for entry in removed(&status.users) {
+        for entry in removed(&status.users).filter(|entry| !entry.secret.is_empty()) {
             self.ensure(Kind::Secret, &entry.secret, None).await?;
         }
         status.users.retain_mut(|entry| record("user", entry, outcomes.users.get(&entry.name), problems));

@@ -38,7 +38,7 @@ impl Platform<'_> {
     pub(super) async fn compare_passwords(&self, stored: &PlatformStatus, progress: &mut Progress) {
         let Some(before) = &stored.site else { return };
         let built_in = self.observed.told.iter().map(|(account, each)| (account.user(), each));
-        let declared = progress.logins.iter().map(|login| (login.account.spec.name.as_str(), &login.published));
+        let declared = progress.published_logins().map(|login| (login.account.spec.name.as_str(), &login.published));
         let is_doubtful = |name: &str| before.role == STANDBY || before.outdated_passwords.contains(name);
         let doubtful = built_in.chain(declared).filter(|(name, _)| is_doubtful(name) && ![EXPORTER, SITE_LOGIN].contains(name));
         let doubtful: Vec<_> = doubtful.collect();

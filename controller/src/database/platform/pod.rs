@@ -2,7 +2,7 @@
 //!
 //! While a Secret is unusable, the pods keep what they have. A broken Secret therefore starts no rolling update.
 
-use regent_core::server_settings::initdb_locale_args;
+use regent_core::server_settings::{initdb_locale_args, variable_name};
 use serde_json::{Value, json};
 
 use super::accounts::EXPORTER;
@@ -82,6 +82,17 @@ fn zone_spread(database: &Database, current: &Value) -> Option<Value> {
     is_wanted.then(|| json!({ "spec": { "affinity": { "podAntiAffinity": { PREFERRED: terms } } } }))
 }
 
+/// `None` without an exporter, and null if the exporter has no fixed UID.
+pub(super) fn exporter_uid(current: &Value) -> Option<&Value> {
+    let exporter = current["spec"]["containers"].as_array()?.iter().find(|container| container["name"] == "exporter")?;
+    Some(&exporter["securityContext"]["runAsUser"])
+}
+
+fn requires_tls(database: &Database) -> bool {
+    let is_on = |value: &str| ["on", "1", "true"].iter().any(|on| value.eq_ignore_ascii_case(on));
+    database.spec.settings.iter().any(|(name, value)| variable_name(name) == "require_secure_transport" && is_on(value))
+}
+
 pub(super) fn exporter_port(engine: Engine) -> u16 {
     if engine == Engine::Postgres { 9187 } else { 9104 }
 }
@@ -104,8 +115,10 @@ fn exporter(database: &Database, metrics: &Metrics, current: &Value, progress: &
             ("docker.io/prometheuscommunity/postgres-exporter:v0.19.0", json!([listen]), env)
         }
         Engine::Mysql | Engine::Mariadb => {
-            let args = json!(["--mysqld.address=127.0.0.1:3306", format!("--mysqld.username={EXPORTER}"), listen]);
-            ("docker.io/prom/mysqld-exporter:v0.18.0", args, json!([from_secret("MYSQLD_EXPORTER_PASSWORD", "password")]))
+            let mut args = vec!["--mysqld.address=127.0.0.1:3306".to_owned(), format!("--mysqld.username={EXPORTER}"), listen];
+            // This flag turns TLS on. The connection stays inside the pod.
+            args.extend(requires_tls(database).then(|| "--tls.insecure-skip-verify".to_owned()));
+            ("docker.io/prom/mysqld-exporter:v0.18.0", json!(args), json!([from_secret("MYSQLD_EXPORTER_PASSWORD", "password")]))
         }
     };
     let container = json!({
@@ -113,8 +126,8 @@ fn exporter(database: &Database, metrics: &Metrics, current: &Value, progress: &
         "ports": [{ "name": "exporter", "containerPort": port }],
         "resources": { "requests": { "cpu": "50m", "memory": "64Mi" }, "limits": { "cpu": "500m", "memory": "256Mi" } },
         "securityContext": {
-            "runAsUser": 65534, "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
-            "capabilities": { "drop": ["ALL"] },
+            "runAsUser": (!progress.has_assigned_uids).then_some(65534), "allowPrivilegeEscalation": false,
+            "readOnlyRootFilesystem": true, "capabilities": { "drop": ["ALL"] },
         },
         "terminationMessagePolicy": "FallbackToLogsOnError",
     });
@@ -162,5 +175,20 @@ mod tests {
         assert_eq!(pod(&json!({ "spec": {} })), None);
         let new = pod(&Value::Null).unwrap();
         assert_eq!(pod(&new), Some(new));
+    }
+
+    #[test]
+    fn exporter_adapts_to_required_tls_and_to_assigned_uids() {
+        let template = |settings: Value, has_assigned_uids| {
+            let shop = database(json!({ "engine": "mysql", "settings": settings }));
+            let mut template = json!({ "metadata": { "annotations": { EXPORTER_CHECKSUM: "1" } }, "spec": { "containers": [] } });
+            let (metrics, progress) =
+                (serde_json::from_value(json!({})).unwrap(), Progress { has_assigned_uids, ..Progress::default() });
+            let patch = exporter(&shop, &metrics, &template, &progress).unwrap();
+            pod_merge::apply(&mut template, &patch);
+            (template.to_string().contains("--tls."), exporter_uid(&template).cloned())
+        };
+        assert_eq!(template(json!({ "require_secure_transport": "OFF" }), false), (false, Some(json!(65534))));
+        assert_eq!(template(json!({ "loose-require-secure-transport": "On" }), true), (true, Some(Value::Null)));
     }
 }

@@ -140,7 +140,7 @@ impl Platform<'_> {
 
     fn site_data(&self, progress: &Progress, is_active: bool) -> Option<BTreeMap<&'static str, String>> {
         let built_in = self.observed.told.iter().map(|(account, credentials)| (account.user(), credentials));
-        let declared = progress.logins.iter().map(|login| (login.account.spec.name.as_str(), &login.published));
+        let declared = progress.published_logins().map(|login| (login.account.spec.name.as_str(), &login.published));
         let accounts = built_in.chain(declared).filter(|(_, each)| !each.is_edited());
         let accounts: BTreeMap<_, _> = accounts.map(|(name, each)| (name, (&each.user, &each.password))).collect();
         let alias = |ordinal| {

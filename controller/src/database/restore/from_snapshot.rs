@@ -83,8 +83,7 @@ pub(crate) fn resolve(
 /// Refuses a snapshot of the database `source` in `namespace` if the pods of `new` could not use its data. OpenShift, detected by
 /// its API `groups`, assigns each namespace its own user.
 pub(crate) fn check_file_ownership(new: &Database, namespace: &str, source: &str, groups: &APIGroupList) -> Result<(), String> {
-    let is_openshift = groups.groups.iter().any(|group| group.name == "security.openshift.io");
-    if !is_openshift || new.spec.engine != Engine::Postgres {
+    if !crate::client::is_openshift(groups) || new.spec.engine != Engine::Postgres {
         return Ok(());
     }
     Err(format!(
