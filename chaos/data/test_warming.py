@@ -136,6 +136,13 @@ def test_rows_that_cannot_be_read_are_reported(cluster, replica):
     finally:
         rename("night", "day")
 
+    def has_read_more():
+        now = status(cluster, replica)
+        return now["read_bytes"] and not now["missed_bytes"] and now["percent"] is None
+
+    wait_for("a pass with the table's new name", has_read_more, 180)
+    assert_only_the_hot_rows_are_cached(replica)
+
 
 def test_a_switchover_waits_for_its_target(cluster, replica):
     cluster.ctl("config", "set", "warming.enabled=true", "warming.max_rate_mb=4")
@@ -149,6 +156,12 @@ def test_a_switchover_proceeds_at_its_deadline(cluster, replica):
     wait_for_answer("primary", lambda: status(cluster, replica)["inactive"])
     with pytest.raises(AssertionError):
         assert_only_the_hot_rows_are_cached(replica)
+
+
+def test_config_show_has_the_defaults(cluster):
+    cluster.ctl("config", "set", "switchover.warm_timeout_s=61")
+    shown = [line for line in cluster.ctl("config", "show").splitlines() if line.startswith("switchover.")]
+    assert shown == ["switchover.drain_timeout_ms = 2000", "switchover.keep_sessions = false", "switchover.warm_timeout_s = 61"]
 
 
 @pytest.mark.parametrize(

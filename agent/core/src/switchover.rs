@@ -64,6 +64,19 @@ impl Policy {
         values.iter().fold(Self::default(), |policy, (key, value)| policy.with(key, value).unwrap_or(policy))
     }
 
+    /// The inverse of [`Self::of`].
+    #[must_use]
+    pub fn values(&self) -> Values {
+        let values = [
+            ("warming.enabled", self.warming_enabled.to_string()),
+            ("warming.max_rate_mb", (self.warming_bytes_per_second / 1_000_000).to_string()),
+            ("switchover.warm_timeout_s", self.warm_timeout.as_secs().to_string()),
+            ("switchover.drain_timeout_ms", self.drain_timeout.as_millis().to_string()),
+            ("switchover.keep_sessions", self.keep_sessions.to_string()),
+        ];
+        values.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+    }
+
     pub fn with(mut self, key: &str, value: &str) -> Result<Self, String> {
         let flag = || value.parse().map_err(|_| format!("{key}: must be true or false"));
         let number = |range: RangeInclusive<u64>| {

@@ -9,6 +9,7 @@ use outcome::Outcome;
 use regent_client::Method;
 use regent_core::configuration::{ALL_SECTIONS, Configuration, Values, section};
 use regent_core::server_settings::canonical_name;
+use regent_core::switchover::Policy;
 use serde_json::{Value, json};
 
 use crate::args::Output;
@@ -152,7 +153,8 @@ async fn show(client: &Client, output: Output) -> Result<(), Failure> {
     settings::show(client, output).await?;
     // The settings are public, and older agents have nothing else.
     match client.get::<Configuration>(PATH).await {
-        Ok(Configuration { values, .. }) if output == Output::Table && !values.is_empty() => {
+        Ok(Configuration { mut values, .. }) if output == Output::Table => {
+            values.extend(Policy::of(&values).values());
             crate::print(output, &(), || values.iter().map(|(key, value)| format!("{key} = {value}\n")).collect())
         }
         _ => Ok(()),

@@ -28,6 +28,8 @@ pub(super) struct Source(Mutex<Lists>);
 #[derive(Default)]
 struct Lists {
     newest: Option<Arc<List>>,
+    /// A part of the newest list could not be read, as after a `DROP TABLE`.
+    is_outdated: bool,
     /// The list of each replica's running pass.
     in_use: BTreeMap<MemberId, Arc<List>>,
 }
@@ -112,20 +114,22 @@ impl Lists {
 
     async fn refresh(&mut self, shared: &Shared, warmer: &dyn CacheWarmer, is_demanded: bool) -> anyhow::Result<()> {
         let (usage, started) = (warmer.usage().await?, Instant::now());
-        if self
-            .newest
-            .as_ref()
-            .map_or_else(|| pace::is_worth_copying(usage), |list| is_demanded || pace::has_changed(list.usage, usage))
-        {
+        if self.newest.as_ref().map_or_else(
+            || pace::is_worth_copying(usage),
+            |list| is_demanded || self.is_outdated || pace::has_changed(list.usage, usage),
+        ) {
             let (hot_set, id) = (warmer.list(shared.host()).await?, regent_node::random::number());
             tracing::debug!(parts = hot_set.part_count(), took = ?started.elapsed(), "Listed the cache");
             self.newest = Some(Arc::new(List { id, hot_set, usage, made_at: Instant::now(), took: started.elapsed() }));
+            self.is_outdated = false;
         }
         Ok(())
     }
 
-    async fn part(&self, shared: &Shared, replica: MemberId, number: usize) -> anyhow::Result<(Option<Part>, Duration)> {
+    async fn part(&mut self, shared: &Shared, replica: MemberId, number: usize) -> anyhow::Result<(Option<Part>, Duration)> {
         let (list, started) = (self.in_use.get(&replica).context("the primary's agent has restarted")?, Instant::now());
-        Ok((list.hot_set.part(shared.host(), number).await, started.elapsed()))
+        let part = list.hot_set.part(shared.host(), number).await;
+        self.is_outdated |= part.is_none() && self.newest.as_ref().is_some_and(|newest| newest.id == list.id);
+        Ok((part, started.elapsed()))
     }
 }

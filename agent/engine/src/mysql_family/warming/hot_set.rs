@@ -36,12 +36,22 @@ struct Subtree {
 }
 
 impl Subtree {
+    fn root(index: Arc<Index>) -> Self {
+        Self { page: index.root, index, expected: None, start: None, end: None }
+    }
+
     async fn read(&self, host: &dyn Host, page_size: u64) -> Option<Node> {
         self.index.columns.first()?;
         let request =
             DataRead::Bytes { path: self.index.path.clone().into(), offset: u64::from(self.page) * page_size, length: page_size };
         let node = Node::parse(&read_data(host, request).await.ok()?, &self.index.columns)?;
         self.expected.is_none_or(|expected| expected == (node.index_id, node.level)).then_some(node)
+    }
+
+    /// A table may have been dropped, renamed or rebuilt since it was listed.
+    async fn index_exists(&self, host: &dyn Host, page_size: u64) -> bool {
+        let root = Self::root(Arc::clone(&self.index)).read(host, page_size).await;
+        root.is_some_and(|root| self.expected.is_none_or(|(index_id, _)| index_id == root.index_id))
     }
 
     /// The key at which child `number` begins. InnoDB does not maintain the first key of a level.
@@ -60,9 +70,7 @@ impl Branches {
     pub(super) async fn find(host: &dyn Host, cached: CachedPages, indexes: Vec<Index>, user_spaces: &[u32]) -> Self {
         let bytes = user_spaces.iter().map(|space| u64::from(cached.count_in(*space)) * cached.page_size).sum();
         let roots = indexes.into_iter().filter(|index| cached.contains(index.space, index.root));
-        let mut pending: Vec<_> = roots
-            .map(|index| Subtree { page: index.root, index: Arc::new(index), expected: None, start: None, end: None })
-            .collect();
+        let mut pending: Vec<_> = roots.map(|index| Subtree::root(Arc::new(index))).collect();
         let mut found = Self { cached, branches: Vec::new(), skipped: Vec::new(), bytes };
         while found.branches.len() < BRANCHES_MAX
             && let Some(subtree) = pending.pop()
@@ -135,7 +143,9 @@ impl HotSet for Branches {
 
     async fn part(&self, host: &dyn Host, number: usize) -> Option<Part> {
         let (branch, page_size) = (self.branches.get(number)?, self.cached.page_size);
-        let node = branch.read(host, page_size).await?;
+        let Some(node) = branch.read(host, page_size).await else {
+            return branch.index_exists(host, page_size).await.then(|| Part::Scans(Vec::new()));
+        };
         let leaves = if node.level == 0 { vec![0] } else { self.cached_children(branch, &node) };
         let scan = |run: &[usize]| {
             let [start, end] = [run[0], run[0] + run.len()].map(|child| branch.boundary(&node, child));
