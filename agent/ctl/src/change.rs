@@ -284,17 +284,18 @@ async fn promote(
     if action == SWITCHOVER && before.engine == Some(EngineKind::Postgres) && Serving::of(&before).ok {
         crate::stop::warn_of_unlogged_tables(client, &before, action).await;
     }
+    let is_lossy = body["allow_data_loss"] == true;
+    let loss = |separator| if is_lossy { format!("{separator}Acknowledged writes may be lost.") } else { String::new() };
     if args.dry_run {
         let plan = send_when_ready(client, (action, path), body, &before, args.wait).await?;
         let message = plan["message"].as_str().map_or_else(|| plan.to_string(), str::to_owned);
-        crate::print(output, &plan, || format!("{message}{}", crate::proxies::describe(&plan)))?;
+        crate::print(output, &plan, || format!("{message}{}{}", loss('\n'), crate::proxies::describe(&plan)))?;
         let refusal = Failure::Refused(Reason::SessionsWouldClose.tag("the switchover would be aborted"));
         return if plan["would_abort"] == true { Err(refusal) } else { Ok(()) };
     }
     let from = before.primary.map_or_else(|| "nobody".to_owned(), |primary| name(&before, primary));
     let to = args.to.as_deref().unwrap_or("the best candidate");
-    let loss = if body["allow_data_loss"] == true { " Acknowledged writes may be lost." } else { "" };
-    confirm(args.yes, &format!("{} of {} from {from} to {to}?{loss}", capitalize(action), before.name))?;
+    confirm(args.yes, &format!("{} of {} from {from} to {to}?{}", capitalize(action), before.name, loss(' ')))?;
     send_when_ready(client, (action, path), body, &before, args.wait).await?;
     let (view, entry) = wait_for_promotion(client, action, &before, args.wait).await?;
     let mismatch = unexpected_outcome(action, args, (&before, &view), &entry);

@@ -342,6 +342,14 @@ fn cutover_request_sets_the_take_over_flag() {
 }
 
 #[test]
+fn dry_run_of_a_forced_failover_names_the_loss() {
+    let fixture = Fixture::new();
+    let names_loss = |arguments: &[&str]| stdout_of(&fixture.run(arguments)).contains("Acknowledged writes may be lost");
+    assert!(names_loss(&["failover", "--to", "db-3", "--dry-run", "--allow-data-loss"]));
+    assert!(!names_loss(&["failover", "--to", "db-3", "--dry-run"]));
+}
+
+#[test]
 fn disruptive_commands_require_confirmation() {
     let fixture = Fixture::new();
     for arguments in [&["switchover"][..], &["failover", "--allow-data-loss"], &["reinit", "db-2"], &["recover", "db-1"]] {
