@@ -102,9 +102,9 @@ class Session:
 
 
 @contextmanager
-def closed_for(reason: str) -> Iterator[None]:
+def closed_for(reason: str, detail: str = "") -> Iterator[None]:
     """Expects the proxy's retryable error."""
-    with pytest.raises(ERRORS, match=rf"\[({reason})\]") as raised:
+    with pytest.raises(ERRORS, match=rf"{detail}\[({reason})\]") as raised:
         yield
     error = raised.value
     assert error.sqlstate == "57P01" if isinstance(error, psycopg.Error) else error.args[0] == 1927

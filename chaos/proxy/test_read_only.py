@@ -96,7 +96,7 @@ def test_sessions_leave_a_lagging_replica_and_return(cluster, proxy, sessions):
     cluster.db.sql("ALTER TABLE log ADD added int; INSERT INTO log (n) VALUES (1)")
     wait_for_answer(1, lambda: proxy.metric("closed_sessions_total"), seconds=25)
     wait_until_spread(sessions, [current])
-    with closed_for("lock"):
+    with closed_for("lock", "its replica lags and it holds a lock "):
         locker.value("1")
     blocker.close()
     wait_until_spread(sessions, [current, lagging])

@@ -53,7 +53,11 @@ impl Cause {
     }
 
     pub(crate) fn message(self) -> String {
-        format!("regent proxy closed the session because {} [{}]", self.detail(), self.label())
+        self.message_after("")
+    }
+
+    pub(crate) fn message_after(self, first_reason: &str) -> String {
+        format!("regent proxy closed the session because {first_reason}{} [{}]", self.detail(), self.label())
     }
 }
 

@@ -190,7 +190,8 @@ impl<P: Protocol> Session<'_, P> {
             tracing::info!(client = %self.client_address, user = self.protocol.user_and_id().0, reason = cause.label(), "Closed a session: {error}");
             // Send an error only if no reply is outstanding. Otherwise it would claim that the running request has failed.
             if matches!(self.phase(), Phase::Idle | Phase::InTransaction) {
-                P::write_retryable_error(&cause.message(), &mut self.relay.client.output);
+                let message = cause.message_after(if self.is_lagging() { "its replica lags and " } else { "" });
+                P::write_retryable_error(&message, &mut self.relay.client.output);
             }
         }
         self.relay.client

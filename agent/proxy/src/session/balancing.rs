@@ -32,7 +32,7 @@ impl Reader {
 impl<P: Protocol> Session<'_, P> {
     pub(super) async fn review_server(&mut self) -> Result<()> {
         let mut failed_at = self.reader.as_ref().and_then(|reader| reader.failed_at);
-        let is_lagging = self.shared.route.borrow().lagging.contains(&self.target.member);
+        let is_lagging = self.is_lagging();
         let is_due = is_lagging || failed_at.is_none_or(|at| at.elapsed() > RETRY_DELAY);
         if is_due && self.phase() != Phase::Replication && self.has_better_server() {
             let _turn = self.idle_turn().await?;
@@ -46,6 +46,10 @@ impl<P: Protocol> Session<'_, P> {
         }
         self.reader = Some(Reader::new(failed_at));
         Ok(())
+    }
+
+    pub(super) fn is_lagging(&self) -> bool {
+        self.reader.is_some() && self.shared.route.borrow().lagging.contains(&self.target.member)
     }
 
     fn has_better_server(&self) -> bool {
