@@ -25,6 +25,7 @@ ARRIVALS = {
     "agent/dataops/src/archiver/inventory.rs": "the repository's summary",
     "agent/dataops/src/restore/drill.rs": "a restore's error",
     "agent/dataops/src/restore/plan.rs": "the repository's drill record",
+    "agent/journal/src/alerts.rs": "the archiver's report",
     "agent/runtime/src/security/passwords.rs": "the server's status",
     "agent/src/failure.rs": "an error that ends the process",
     "controller/src/cluster/agents.rs": "an agent's refusal",

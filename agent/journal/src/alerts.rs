@@ -1,12 +1,15 @@
 //! Decides when a condition becomes an alert, and suppresses the notifications of flapping alerts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use regent_core::{Reason, Reasons};
 use serde::{Deserialize, Serialize};
 
 /// An alert is flapping if it fires again within this time after it ended. The notification that a flapping alert is resolved is
 /// sent only after the alert has stayed clear for this long.
 const FLAP_WINDOW_MS: u64 = 300_000;
+/// These mean that something cannot be restored, which a notification about an earlier backup error does not tell.
+const LOSSES: [Reason; 4] = [Reason::ArchiveGap, Reason::BackupDamaged, Reason::BackupForked, Reason::NoBaseBackup];
 
 /// A problem that triggers a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -74,6 +77,19 @@ struct State {
     /// When the alert last ended. Cleared once it has stayed clear long enough not to count as flapping.
     ended_ms: Option<u64>,
     recurrences: u32,
+    /// The codes of the [`LOSSES`] that were notified since the alert was last stable.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    losses: BTreeSet<String>,
+}
+
+impl State {
+    /// Returns whether `detail` has a loss that was not notified yet.
+    fn add_losses(&mut self, detail: &str) -> bool {
+        let known = self.losses.len();
+        let losses = Reasons::parse(detail).iter().filter(|reason| LOSSES.contains(reason));
+        self.losses.extend(losses.map(|reason| reason.code().to_owned()));
+        self.losses.len() > known
+    }
 }
 
 impl Condition {
@@ -112,7 +128,7 @@ impl Alerts {
         self.0.get(&condition).is_some_and(|state| state.firing)
     }
 
-    /// Returns the alert that begins or ends now.
+    /// Returns the alert that begins, gets worse or ends now.
     pub fn step(&mut self, now_ms: u64, condition: Condition, finding: Finding) -> Option<Alert> {
         let state = self.0.entry(condition).or_default();
         let since_ms = state.present_since_ms.take().unwrap_or(now_ms).min(now_ms);
@@ -120,12 +136,15 @@ impl Alerts {
         match finding {
             Finding::Present(detail) => {
                 state.present_since_ms = Some(since_ms);
-                if state.firing || now_ms - since_ms < condition.min_duration_ms() {
+                if !state.firing && now_ms - since_ms < condition.min_duration_ms() {
                     return None;
                 }
-                state.firing = true;
+                let is_worse = condition == Condition::BackupFailing && state.add_losses(&detail);
+                if std::mem::replace(&mut state.firing, true) && !is_worse {
+                    return None;
+                }
                 state.recurrences += u32::from(state.ended_ms.take().is_some());
-                alert(true, detail, state.recurrences > 1)
+                alert(true, detail, state.recurrences > 1 && !is_worse)
             }
             Finding::Absent if state.firing => {
                 (state.firing, state.ended_ms) = (false, Some(now_ms));
@@ -133,6 +152,7 @@ impl Alerts {
             }
             Finding::Absent | Finding::Unknown => {
                 state.ended_ms.take_if(|ended_ms| now_ms.abs_diff(*ended_ms) >= FLAP_WINDOW_MS)?;
+                state.losses.clear();
                 let recurrences = Some(std::mem::take(&mut state.recurrences)).filter(|count| *count > 0)?;
                 alert(false, format!("stable for {} min after {} occurrences", FLAP_WINDOW_MS / 60_000, recurrences + 1), false)
             }

@@ -83,6 +83,22 @@ fn a_flapping_alert_notifies_four_times_and_ends_resolved() {
     assert_eq!(all.filter(|alert| !alert.folded).map(|alert| alert.firing).collect::<Vec<_>>(), [true, false, true, false]);
 }
 
+#[test]
+fn a_gap_notifies_once_while_backups_fail_or_flap() {
+    let (other, gap) = (Some("timeout [BackupFailed]"), Some("timeout [BackupFailed]; a gap [ArchiveGap]"));
+    let notified = |minutes: &[Option<&str>]| {
+        let mut alerts = Alerts::default();
+        let all = (0..60 * minutes.len()).filter_map(|second| {
+            let finding = minutes[second / 60].map_or(Finding::Absent, |detail| Finding::Present(detail.to_owned()));
+            alerts.step(second as u64 * 1000, Condition::BackupFailing, finding)
+        });
+        all.filter(|alert| alert.firing && !alert.folded).map(|alert| alert.detail.contains("gap")).collect::<Vec<_>>()
+    };
+    assert_eq!(notified(&[other, gap, other, gap]), [false, true]);
+    assert_eq!(notified(&[other, None, other, None, gap, None, gap]), [false, false, true]);
+    assert_eq!(notified(&[gap, None, None, None, None, None, None, other, gap]), [true, false, true]);
+}
+
 fn cluster() -> ClusterView {
     let (me, sync) = (Some(MemberId(0)), SyncView { members: vec![MemberId(2)], ..SyncView::default() });
     ClusterView { cluster_id: "c".to_owned(), leader: me, primary: me, sync, ..ClusterView::default() }

@@ -108,7 +108,7 @@ impl Inventory {
                 self.problems.push(refusal.clone())
             }
             (None, Some(record)) => self.problems.push(problems::unreplayable(record)),
-            (None, None) if !self.is_continuous => self.problems.push(problems::ARCHIVE_GAP.to_owned()),
+            (None, None) if !self.is_continuous => self.problems.push(problems::gap()),
             _ => {}
         }
         self.check_newest_backup(own, usable.last(), scope);

@@ -7,8 +7,10 @@ use regent_core::Reason;
 
 pub(super) const KEY_CHANGED: &str = "the encryption key has changed, and no base backup has the new one yet: \
                                       give all members the same backup.key_file";
-pub(super) const ARCHIVE_GAP: &str =
-    "the archived WAL or binlog has a gap: later writes cannot be restored until the next base backup";
+
+pub(super) fn gap() -> String {
+    Reason::ArchiveGap.tag("the archived WAL or binlog has a gap: later writes cannot be restored until the next base backup")
+}
 
 /// Reports that another copy of the cluster writes to the repository, which forks the backup history. `own` is this cluster's
 /// history ID. `open` lists the forks that no operator has abandoned, and normally includes `own`.
