@@ -44,6 +44,8 @@ def create(issuer):
 
     issuer.issue()
     ACCESS.paste("Allow other clients", "Copy a connection Secret", "Expose a Service", "Use your own certificate", values=VALUES)
+    if ENGINE == "mysql":
+        SHOP.change(settings={"require_secure_transport": "ON"})
     PODS.paste("Server metrics", "Volumes, variables and sidecars", values={"192.0.2.0/24": NODES})
     SHOP.wait_until_ready()
     assert PROD.field("service/shop-primary", ".spec.type") == "LoadBalancer"
