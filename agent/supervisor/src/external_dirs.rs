@@ -18,7 +18,7 @@
 //!
 //! PostgreSQL's tablespaces are external directories too. They may be larger than the data directory, so the copy tool writes
 //! directly to `.regent-new`. `data.old` is useless without the old tablespaces, so they are kept until `data.old` is removed:
-//! step 5 moves them to `.regent-old`, and `data.homes` becomes `data.homes.old`.
+//! step 5 moves them to `.regent-old`, and `data.homes` becomes `data.homes.old`. So is the WAL behind a `pg_wal` link.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -32,11 +32,13 @@ use crate::protocol::ExternalDir;
 
 mod tablespaces;
 mod trees;
+mod wal;
 
 pub use crate::compat::external_dirs::*;
 use regent_sys::fs;
 pub use tablespaces::{ORIGINAL_LOCATIONS, original_locations, prepare_tablespaces, relink};
 use trees::{copy, create_dir, list_matching, remove_any};
+pub(crate) use wal::{keep_wal_link, unlink_old_wal};
 
 /// The subdirectory with the files staged for the next swap.
 pub const NEW: &str = ".regent-new";
@@ -99,9 +101,9 @@ pub fn install(data: &Path) -> Result<(), Error> {
         let (new, moving) = (external.dir.join(NEW), external.dir.join(MOVING_DIR));
         if new.exists() {
             for name in list_matching(&external.dir, &external.files)? {
-                match tablespaces::is_tablespace(external) {
+                match keeps_old_files(external) {
                     // Keep files of another major version: they belong to another server, which may share the directory.
-                    true if !new.join(&name).exists() => {}
+                    true if tablespaces::is_tablespace(external) && !new.join(&name).exists() => {}
                     true => tablespaces::move_to_old(&external.dir, &name, &owner)?,
                     false => remove_any(&external.dir.join(name))?,
                 }
@@ -120,10 +122,14 @@ pub fn install(data: &Path) -> Result<(), Error> {
         write_durably(&external.dir.join(OWNER_FILE), &format!("{}\n", data.display()), Some(&owner))?;
     }
     let file = staged_list_file(data);
-    match list.iter().any(tablespaces::is_tablespace) {
+    match list.iter().any(keeps_old_files) {
         true => fs::rename(&file, old_list_file(data)).map_err(Error::path("rename", &file)),
         false => remove(&file),
     }
+}
+
+fn keeps_old_files(external: &ExternalDir) -> bool {
+    tablespaces::is_tablespace(external) || wal::is_wal(external)
 }
 
 /// Each directory outside the data directory, as this process sees it, with the names of the server's files in it.

@@ -58,6 +58,7 @@ pub(super) async fn prepare(
 ) -> anyhow::Result<()> {
     check_preconditions(config)?;
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
+    super::rollback::warn_of_wal_link(data);
     let ready = ready_dir(data);
     let budget = SpaceBudget::of(&ready, &[data])?;
     if args.dry_run {

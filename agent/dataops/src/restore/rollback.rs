@@ -155,6 +155,7 @@ impl RollbackData {
     /// Renames both directories to `<name>.before`, and sets the files outside the data directory aside too. The agent directory
     /// moves first: without it, this member no longer belongs to the old cluster.
     pub(crate) fn set_aside(&self) -> anyhow::Result<()> {
+        warn_of_wal_link(&self.data_dir);
         let [data, directory] = self.retained_dirs();
         for (from, to) in [(&self.agent_dir, &directory), (&self.data_dir, &data)] {
             if to.exists() {
@@ -213,6 +214,14 @@ impl RollbackData {
         }
         self.external_dirs.remove_retained()?;
         trash.iter().try_for_each(|trash| remove(trash))
+    }
+}
+
+/// The data that are kept for a rollback need the linked directory, so the new data cannot take it over as a clone does.
+pub(super) fn warn_of_wal_link(data: &Path) {
+    if let Ok(dir) = fs::read_link(data.join("pg_wal")) {
+        let remedy = "after --done, stop this member, and move and link pg_wal again";
+        println!("  WARNING  the new data have their WAL on the data volume, not in {}: {remedy}", dir.display());
     }
 }
 

@@ -100,6 +100,12 @@ pub(crate) fn swap_in(options: &Options) -> Result<RpcReply, Error> {
     }
     remove_marker(&new)?;
     external_dirs::relink(&new)?;
+    // Only before the marker is written, because an interruption leaves the copy without its WAL.
+    if !exists(&options.sibling(SWAP))?
+        && let Some(reason) = external_dirs::keep_wal_link(data, options.root.as_deref(), &new)?
+    {
+        eprintln!("regent-supervisor: pg_wal is no longer a link, so the WAL is now on the data volume: {reason}");
+    }
     sync_volume(&new)?;
     write_durably(&options.sibling(SWAP), "the copy in .new is complete\n", None)?;
     if exists(data)? {
@@ -109,6 +115,7 @@ pub(crate) fn swap_in(options: &Options) -> Result<RpcReply, Error> {
         rename(data, &old)?;
         sync_dir(options.data_parent())?;
     }
+    external_dirs::unlink_old_wal(&old, &new)?;
     external_dirs::install(data)?;
     rename(&new, data)?;
     sync_dir(options.data_parent())?;
@@ -131,6 +138,8 @@ pub(crate) fn remove_old(options: &Options) -> Result<RpcReply, Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
     use crate::data_dir::fixtures::{content, data_dirs};
     use crate::data_dir::inspect;
@@ -188,6 +197,55 @@ mod tests {
             matches!(inspect(&options).unwrap(), RpcReply::Inspected { empty: true, .. }),
             "the marker stays if no copy was swapped in"
         );
+    }
+
+    /// Old data whose `pg_wal` links to `wal` beside them, and a clone.
+    fn with_wal_link(target: impl Fn(&Path) -> PathBuf) -> (tempfile::TempDir, Options) {
+        let (dir, options) = data_dirs(&[("", "old"), (".new", "new")], false);
+        for file in ["wal/0001", "wal/0002", "wal/archive_status/0001.ready", "wal/lost+found/theirs", "data.new/pg_wal/0002"] {
+            fs::create_dir_all(dir.path().join(file).with_file_name("")).unwrap();
+            fs::write(dir.path().join(file), file).unwrap();
+        }
+        fs::symlink(target(dir.path()), options.data_dir.join("pg_wal")).unwrap();
+        (dir, options)
+    }
+
+    fn names(dir: &Path) -> Vec<String> {
+        let mut names: Vec<_> =
+            fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn clone_takes_over_the_wal_link_and_the_old_wal_lasts_as_long_as_the_old_data() {
+        for target in [|dir: &Path| dir.join("wal"), |_: &Path| PathBuf::from("../wal")] {
+            let (dir, options) = with_wal_link(target);
+            swap_in(&options).unwrap();
+            let wal = dir.path().join("wal");
+            assert_eq!(fs::read_link(options.data_dir.join("pg_wal")).unwrap(), target(dir.path()));
+            assert_eq!(fs::read_to_string(wal.join("0002")).unwrap(), "data.new/pg_wal/0002");
+            assert_eq!(names(&wal.join(".regent-old")), ["0001", "0002", "archive_status"]);
+            assert_eq!(names(&options.sibling(OLD)), ["file"]);
+            remove_old(&options).unwrap();
+            assert_eq!(names(&wal), [".regent-home", "0002", "lost+found"]);
+        }
+    }
+
+    #[test]
+    fn abandoned_clone_leaves_the_linked_wal_as_it_was() {
+        let (dir, options) = with_wal_link(|dir| dir.join("wal"));
+        external_dirs::keep_wal_link(&options.data_dir, None, &options.sibling(NEW)).unwrap();
+        remove_new(&options).unwrap();
+        assert_eq!(names(&dir.path().join("wal")), ["0001", "0002", "archive_status", "lost+found"]);
+        assert_eq!(fs::read_to_string(options.data_dir.join("pg_wal/0002")).unwrap(), "wal/0002");
+    }
+
+    #[test]
+    fn clone_keeps_its_wal_if_the_linked_volume_is_gone() {
+        let (_dir, options) = with_wal_link(|dir| dir.join("gone"));
+        swap_in(&options).unwrap();
+        assert_eq!(fs::read_to_string(options.data_dir.join("pg_wal/0002")).unwrap(), "data.new/pg_wal/0002");
     }
 
     #[test]
