@@ -138,15 +138,20 @@ impl Member {
         (cannot_start || self.failed_restore == Some(restoring.number)).then_some(restoring.number)
     }
 
+    /// Whether the cluster was restored, or a restore was rolled back, since this member's data were last replaced.
+    #[must_use]
+    pub fn data_predate_restore(&self) -> bool {
+        // A rollback reuses an incarnation's number, so a matching number proves nothing. A replica that was not recloned since
+        // the rollback may hold restored rows that its record does not show: its agent may have died as a reclone ended, or
+        // MariaDB's reused GTIDs may hide the rows.
+        self.record.life != self.state.life || self.record.lives < self.state.rolled_back
+    }
+
     /// Reclones a replica whose data incarnation differs from that of the newest primary.
     pub(super) fn check_incarnation(&mut self) {
         let is_current =
             self.state.lives >= self.record.lives && self.state.restoring.is_none() && self.record.exchange.is_none();
-        // A rollback reuses an incarnation's number, so a matching number proves nothing. Reclone every replica that was not
-        // recloned since the rollback, because it may hold restored rows that its record does not show: its agent may have died
-        // as a reclone ended, or MariaDB's reused GTIDs may hide the rows.
-        let is_suspect = self.record.lives < self.state.rolled_back;
-        if (self.record.life == self.state.life && !is_suspect) || !is_current || self.record.kept.contains(&self.state.life) {
+        if !self.data_predate_restore() || !is_current || self.record.kept.contains(&self.state.life) {
             return;
         }
         if let Goal::Follow { epoch, .. } = &self.goal

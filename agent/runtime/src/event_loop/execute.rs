@@ -82,6 +82,7 @@ impl Runtime {
             ending_epoch,
             leaving_epoch,
             accepts_loss: self.member.accepts_loss(),
+            data_predate_restore: self.member.data_predate_restore(),
         })
     }
 

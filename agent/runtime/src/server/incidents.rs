@@ -3,13 +3,13 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use regent_core::message::{Report, Role, ServerStatus};
 use regent_core::view::MemberView;
-use regent_core::{Clocks, ClusterState, Reason};
+use regent_core::{Clocks, Reason};
 use regent_node::clock;
 use regent_node::state::configuration::{read_json, write_json};
 use serde::{Deserialize, Serialize};
@@ -42,8 +42,6 @@ pub(crate) struct Incidents {
     is_applier_stopped: AtomicBool,
     /// An operator has asked for the next reclone, so it is no incident.
     is_reclone_requested: AtomicBool,
-    /// [`ClusterState::rolled_back`] at the last reclone.
-    last_rollback: AtomicU64,
     changed: Notify,
 }
 
@@ -149,14 +147,8 @@ impl Incidents {
         self.changed.notify_one();
     }
 
-    /// Whether the reclone that has just ended follows an operator's request, restore or rollback. It replaced data of
-    /// `incarnation`.
-    pub(crate) fn is_reclone_planned(&self, incarnation: Option<u64>, state: &ClusterState) -> bool {
-        let follows_rollback = self.last_rollback.swap(state.rolled_back, Ordering::Relaxed) != state.rolled_back;
-        self.take_reclone_request() || follows_rollback || incarnation.is_some_and(|incarnation| incarnation != state.life)
-    }
-
-    fn take_reclone_request(&self) -> bool {
+    /// Whether an operator has asked for a reclone since the last call.
+    pub(crate) fn take_reclone_request(&self) -> bool {
         self.is_reclone_requested.swap(false, Ordering::Relaxed)
     }
 
@@ -206,15 +198,6 @@ mod tests {
         let mut report = Report::default();
         incidents.add_to(&mut report, at(seconds), None);
         (report.trouble, report.warnings.concat())
-    }
-
-    #[test]
-    fn only_the_first_reclone_after_a_restore_or_rollback_is_planned() {
-        let incidents = Incidents::default();
-        let (restored, rolled_back) =
-            (ClusterState { life: 1, ..ClusterState::default() }, ClusterState { rolled_back: 2, ..ClusterState::default() });
-        let reclones = [(0, &restored), (1, &restored), (0, &rolled_back), (0, &rolled_back)];
-        assert_eq!(reclones.map(|(held, state)| incidents.is_reclone_planned(Some(held), state)), [true, false, true, false]);
     }
 
     #[test]

@@ -61,6 +61,8 @@ pub(crate) struct Executor {
     pub(crate) leaving_epoch: Option<regent_core::Epoch>,
     /// See [`regent_core::member::Member::accepts_loss`].
     pub(crate) accepts_loss: bool,
+    /// See [`regent_core::member::Member::data_predate_restore`].
+    pub(crate) data_predate_restore: bool,
 }
 
 impl Executor {

@@ -97,7 +97,7 @@ impl Executor {
         self.save_lineage(lineage).await?;
         crate::server::unapplied::record_clone(&self.shared, before.1.epoch).await;
         self.shared.record_reclone();
-        let is_planned = self.shared.incidents.is_reclone_planned(before.0.life, &self.shared.state()) || is_of_other_lineage;
+        let is_planned = self.shared.incidents.take_reclone_request() || self.data_predate_restore || is_of_other_lineage;
         // The first clone of a new member has no cause.
         if !is_planned && before.0.problems().has(regent_core::Reason::RecloneNeeded) {
             self.shared.record_incident(crate::server::incidents::Incident::Reclone, &before.0.why_not);
