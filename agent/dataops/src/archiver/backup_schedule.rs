@@ -11,6 +11,9 @@ const RETRY_MAX: SignedDuration = SignedDuration::from_hours(1);
 /// The primary's archiver notices a new base backup within this time.
 const DISCOVERY_DELAY: SignedDuration = SignedDuration::from_mins(3);
 
+/// An archiver that has not written its status for this long, beyond its interval, may have died during its backup.
+const STATUS_VALIDITY: SignedDuration = SignedDuration::from_mins(1);
+
 /// This member's backup attempts in the current backup history. Reset for a new history, which has no base backup yet.
 #[derive(Debug, Default)]
 pub(super) struct BackupSchedule {
@@ -23,6 +26,8 @@ pub(super) struct BackupSchedule {
     succeeded_at: Timestamp,
     /// Backups taken since the primary last reported that it needs no base backup.
     ineffective_backups: u32,
+    /// When another member was last seen taking a backup.
+    other_seen_at: Timestamp,
 }
 
 /// When the newest usable backup was taken. If a wrong clock dated a backup in the future, the time in its ID is used.
@@ -69,6 +74,20 @@ impl BackupSchedule {
 
     pub(super) fn is_backing_off(&self, now: Timestamp) -> bool {
         now < self.retry_at
+    }
+
+    /// Whether a backup that is due should wait, because another member is taking it or has just finished it. The member that takes
+    /// backups changes as replicas join or restart. `others` has the status of their archivers.
+    pub(super) fn waits_for_others(&mut self, others: &[BackupStatus], now: Timestamp) -> bool {
+        let is_alive = |status: &BackupStatus| {
+            let validity = STATUS_VALIDITY + SignedDuration::from_secs(status.interval_s.min(3600).cast_signed());
+            clock::from_unix_ms(status.at_ms).is_some_and(|at| now.duration_since(at).abs() < validity)
+        };
+        if others.iter().any(|status| !status.doing.is_empty() && is_alive(status)) {
+            self.other_seen_at = now;
+        }
+        // By then, the primary has listed that backup, unless it failed.
+        now.duration_since(self.other_seen_at).abs() < RETRY_MIN
     }
 
     /// Whether a base backup is due, by `schedule` or because `status` asks for one. `status` comes from the primary's archiver,
@@ -132,6 +151,19 @@ mod tests {
         let base = BaseStatus { at_ms: clock::unix_ms(minute(0)), ..BaseStatus::default() };
         let status = BackupStatus { bases: vec![base], ..status_needing_backup() };
         assert_eq!((0..).find(|at| schedule.is_due(&status, None, minute(*at))), Some(2));
+    }
+
+    #[test]
+    fn due_backup_waits_for_that_of_another_member_while_its_archiver_lives() {
+        let other =
+            |at| BackupStatus { doing: "a backup".to_owned(), at_ms: clock::unix_ms(minute(at)), ..BackupStatus::default() };
+        let start = |status_at: &dyn Fn(i64) -> BackupStatus| {
+            let mut schedule = BackupSchedule::default();
+            (0..).find(|at| !schedule.waits_for_others(&[status_at(*at)], minute(*at)))
+        };
+        assert_eq!(start(&|_| BackupStatus::default()), Some(0));
+        assert_eq!(start(&|at| if at <= 20 { other(at) } else { BackupStatus::default() }), Some(21));
+        assert_eq!(start(&|at| other(at.min(5))), Some(6));
     }
 
     #[test]

@@ -6,11 +6,12 @@ use std::process::{Child, Command};
 use std::thread;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use jiff::Timestamp;
 use regent_archive::{Agent, Repository, Schedule, Task};
 use regent_core::MemberId;
 use regent_core::backup::{BackupStatus, backup_member};
-use regent_core::view::ClusterView;
+use regent_core::view::{ClusterView, MemberView};
 use regent_node::config::source::ConfigSource;
 use regent_node::config::{Backup, Config};
 use regent_node::state::{backup_request, backup_status};
@@ -156,6 +157,10 @@ impl BaseBackups {
                 }
                 return;
             }
+            if self.attempts.waits_for_others(&other_statuses(view, me).await, Timestamp::now()) {
+                tracing::info!("Leaving the base backup to another member");
+                return;
+            }
         }
         self.start(request, status);
     }
@@ -260,7 +265,16 @@ impl BaseBackups {
 /// repository.
 async fn primary_status(view: &ClusterView) -> Option<BackupStatus> {
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
-    Agent::at(&primary.api_address).ok()?.backups().await.ok()
+    status_of(primary).await
+}
+
+async fn other_statuses(view: &ClusterView, me: Option<MemberId>) -> Vec<BackupStatus> {
+    let others = view.members.iter().filter(|member| Some(member.id) != me && !member.id.is_source());
+    join_all(others.map(status_of)).await.into_iter().flatten().collect()
+}
+
+async fn status_of(member: &MemberView) -> Option<BackupStatus> {
+    Agent::at(&member.api_address).ok()?.backups().await.ok()
 }
 
 pub fn terminate(child: &Child) {
