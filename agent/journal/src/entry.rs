@@ -134,6 +134,20 @@ pub struct Page {
     pub next: Option<u64>,
 }
 
+impl Page {
+    /// Ends the page after `count` entries. More stay if they have the `seq` of the last, because the next page would skip them.
+    #[must_use]
+    pub fn limited_to(mut self, count: usize) -> Self {
+        if self.entries.len() > count
+            && let Some(last) = self.entries[..count].last().map(|entry| entry.seq)
+        {
+            self.entries.truncate(count + self.entries[count..].iter().take_while(|entry| entry.seq == last).count());
+            self.next = Some(last);
+        }
+        self
+    }
+}
+
 impl Event {
     /// Whether the recording member sends this event to its notification targets.
     #[must_use]

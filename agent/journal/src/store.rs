@@ -60,10 +60,12 @@ impl Store {
         self.backlog.push_back(Entry { member: self.member.clone(), seq: self.last_seq, at_ms, summary, event });
     }
 
-    /// Durably adds entries of another journal, unchanged. Skips those that are not newer than the last one.
+    /// Durably adds entries of another journal, unchanged. Skips those that are not newer than the last one of an earlier
+    /// call. They must be in order, and those of different members may have the same `seq`.
     pub fn import(&mut self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
+        let known = self.last_seq;
         for entry in entries {
-            if entry.seq > self.last_seq {
+            if entry.seq > known && entry.seq >= self.last_seq {
                 self.last_seq = entry.seq;
                 self.backlog.push_back(entry);
             }
@@ -106,9 +108,7 @@ impl Store {
             }
         }
         entries.extend(self.backlog.iter().filter(|entry| entry.seq > after).cloned());
-        let next = (entries.len() > PAGE_ENTRIES_MAX).then(|| entries[PAGE_ENTRIES_MAX - 1].seq);
-        entries.truncate(PAGE_ENTRIES_MAX);
-        Ok(Page { entries, next })
+        Ok(Page { entries, next: None }.limited_to(PAGE_ENTRIES_MAX))
     }
 
     fn segment_for(&self, seq: u64) -> io::Result<File> {
