@@ -56,7 +56,7 @@ impl Passwords for Mysql {
 }
 
 /// The login error for a locked account. It implies that the password was right.
-const ACCOUNT_LOCKED: u16 = 3118;
+pub(super) const ACCOUNT_LOCKED: u16 = 3118;
 
 impl Mysql {
     async fn accepts_replication_password(&self, password: &str, call: &Call) -> Result<bool, EngineError> {

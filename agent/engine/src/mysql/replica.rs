@@ -203,6 +203,9 @@ impl Mysql {
                     "the primary is not writable yet, and its last report lacks transactions that this server has",
                 ));
             }
+            Err(failed) if failed.number == super::passwords::ACCOUNT_LOCKED && !upstream.member.is_source() => {
+                return Err(call.error(Fault::Refused, "the primary admits this member again once it has left the sync set"));
+            }
             Err(failed) => return Err(failed.into()),
         };
         let errant = errant_gtids(&local.minus(&parse_gtids(row.text("executed"), call)?), row.text("uuid"));

@@ -102,6 +102,9 @@ async fn an_excluded_member_cannot_acknowledge_until_it_is_included() {
     assert!(insert_blocks(&mut cluster.client(0).await, 1).await, "an excluded member acknowledged");
     tokio::time::sleep(Duration::from_millis(1500)).await;
     assert!(primary.connected_replicas(TIMEOUT).await.expect("list replicas").is_empty(), "the excluded member reconnected");
+    run(&mut cluster.admin(1).await, "STOP REPLICA IO_THREAD").await.expect("stop the receiver");
+    let refusal = cluster.engine(1).follow(&cluster.upstream(0, true), TIMEOUT).await.expect_err("follow while excluded");
+    assert_eq!(refusal.fault, Fault::Refused, "{refusal}");
 
     primary.include_replica(MemberId(3), TIMEOUT).await.expect("include a new member");
     // Install a password policy that Regent's existing password violates. It must not lock a member out.
