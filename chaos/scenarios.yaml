@@ -130,6 +130,10 @@ rows:
     needs: [root]
     seconds: 300
     run: chaos/transient/run.sh $ENGINE test_interrupted.py -s -k 'cancelled or outlasts or history'
+  - name: transient/replaced
+    needs: [root]
+    seconds: 240
+    run: chaos/transient/run.sh $ENGINE test_replaced.py -s
   - name: transient/older-agents
     needs: [root]
     engines: [postgres]

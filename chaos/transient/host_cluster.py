@@ -139,10 +139,16 @@ class ClusterWithBackups(HostCluster):
     def start(self) -> None:
         self.bucket = Bucket(self.home, 0, CLIENT)
         super().start()
+        self.start_archivers()
+
+    def start_archivers(self) -> None:
         for host in self.hosts:
-            host.commands["archiver"] = [PROGRAMS / "regent", "archive", "--config", host.home / "regent.yaml"]
-            host.start("archiver")
+            self.start_archiver(host)
         wait_for("a backup", lambda: self.ctl("backup", "status"))
+
+    def start_archiver(self, host: Host) -> None:
+        host.commands["archiver"] = [PROGRAMS / "regent", "archive", "--config", host.home / "regent.yaml"]
+        host.start("archiver")
 
     def _config(self, host: Host) -> dict[str, object]:
         server = {"command": [self.install.server], "user": f"{USER}:{USER}", "root": self.install.root}

@@ -1,0 +1,97 @@
+"""What a member must keep, count or leave to others when its data, its journal or its duties change hands."""
+
+import json
+import os
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+from cluster import SECRET
+from commands import run, wait_for, wait_for_answer
+from host_cluster import ClusterWithBackups, started
+from machine import USER, directory
+from test_interrupted import backups, is_backup, replica_of
+from test_repair import UNREPLAYABLE
+
+
+@pytest.fixture
+def cluster():
+    with started(3, product=ClusterWithBackups) as cluster:
+        yield cluster
+
+
+@pytest.mark.engines("postgres")
+def test_wal_stays_on_its_own_volume(cluster):
+    replica = replica_of(cluster)
+    link, wal = replica.volume / "data/pg_wal", directory(replica.home, "other") / "wal"
+    with replica.all_killed():
+        run("mv", link, wal)
+        link.symlink_to(wal)
+        os.lchown(link, USER, USER)
+    for row in (1, 2):
+        cluster.client(cluster.wait_healthy()).sql(f"INSERT INTO written VALUES ({row})")
+        cluster.ctl("reclone", replica.name, "--force", "--yes")
+        cluster.ctl("operations", "follow")
+        assert link.is_symlink() and link.readlink() == wal
+        wait_for("the removal of the old WAL", lambda: not (wal / ".regent-old").exists())
+    cluster.switch_over(replica)
+    cluster.client(cluster.wait_healthy()).sql("INSERT INTO written VALUES (3)")
+    with replica.all_killed():
+        wait_for("the failover", lambda: cluster.view()["primary"] != replica.number and cluster.view()["serving"]["ok"])
+    cluster.wait_healthy()
+    wait_for_answer(["1", "2", "3"], lambda: cluster.client(replica).lines("SELECT n FROM written ORDER BY n"))
+    assert link.readlink() == wal
+    plan = wait_for("the plan", lambda: cluster.ctl("restore", "--latest", "--member", replica.name, "--dry-run"))
+    assert f"on the data volume, not in {wal}" in plan
+
+
+@pytest.mark.engines("mysql", "mariadb")
+def test_reclone_is_journaled_by_an_agent_that_started_after_an_undo(cluster):
+    wait_for("the restore", lambda: cluster.ctl("restore", "--latest", "--yes"))
+    cluster.wait_healthy()
+    cluster.ctl("restore", "--undo", "--yes")
+    replica = replica_of(cluster)
+    replica.kill("agent")
+    replica.start("agent")
+    cluster.admin_sql(cluster.wait_healthy(), UNREPLAYABLE + "INSERT INTO legacy VALUES (7);")
+    wait_for_answer("7", lambda: cluster.client(replica).sql("SELECT id FROM legacy"))
+    wait_for("the entry", lambda: f"On {replica.name}, the data were recloned: " in cluster.ctl("audit"), 30)
+
+
+def test_due_backup_is_not_repeated_when_another_member_takes_over_the_backups():
+    class WithoutArchivers(ClusterWithBackups):
+        def start_archivers(self):
+            pass
+
+    with started(3, product=WithoutArchivers) as cluster:
+        primary = cluster.wait_healthy()
+        first, second = (host for host in cluster.hosts if host != primary)
+        with second.all_killed():
+            for host in (first, primary):
+                wait_for("one replica", lambda: cluster.view()["members"][second.number - 1]["why_not"])
+                cluster.start_archiver(host)
+            backup = wait_for("the backup", lambda: next(filter(is_backup, first.pids()), None), pause=0.05)
+            os.kill(backup, signal.SIGSTOP)
+        cluster.wait_healthy()
+        cluster.start_archiver(second)
+        decisions = ("Leaving the base backup to another member", "Starting a base backup")
+        log = second.home / "log"
+        assert wait_for("its decision", lambda: [text for text in decisions if text in log.read_text()]) == [decisions[0]]
+        os.kill(backup, signal.SIGCONT)
+        assert len(wait_for("the first backup", lambda: backups(cluster))) == 1
+
+
+def test_new_journal_has_the_requests_that_each_older_member_answered():
+    with started(3) as cluster:
+        *older, newest = cluster.hosts
+        for host, command in zip(older, ("pause", "resume"), strict=True):
+            cluster.ctl(command, hosts=[host])
+        newest.kill("agent")
+        shutil.rmtree(newest.agent_directory / "journal")
+        newest.start("agent")
+        wait_for("the copy", (newest.agent_directory / "journal/inherited/complete").exists)
+        token = ["--noproxy", "*", "--oauth2-bearer", Path(SECRET).read_text().strip()]
+        entries = json.loads(run("curl", "-sf", "-m20", *token, f"http://{newest.address}:8008/journal", quiet=True))["entries"]
+        requests = {(entry["member"], entry["action"]) for entry in entries if "action" in entry}
+        assert requests == {("m1", "POST /pause"), ("m2", "POST /resume")}
