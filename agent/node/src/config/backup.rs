@@ -35,7 +35,8 @@ pub struct Backup {
     #[serde(default)]
     pub at: Option<String>,
     /// [Restore drill](../backup/backups.md#restore-drills) schedule in the format of `at`, or `"off"`. Without it, a drill runs
-    /// 30 minutes after the first base backup, then an hour before a base backup. Default: at most daily.
+    /// 30 minutes after the first base backup, then an hour before a base backup, or after each streamed one.
+    /// Default: at most daily.
     #[serde(default)]
     pub drill_at: Option<String>,
     /// [Scrub](../backup/repository.md#scrub) schedule in the format of `at`, or `"off"`. Default: 7 days after the last scrub.
