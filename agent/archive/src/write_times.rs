@@ -17,7 +17,7 @@ pub use sampler::Sampler;
 
 /// The maximum delay between [`Piece::complete`] and the moment at which the agent read the primary's position. A piece can
 /// therefore hold writes that are this much newer than its `complete` time.
-const MAX_POSITION_DELAY: SignedDuration = SignedDuration::from_secs(10);
+pub(crate) const MAX_POSITION_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 /// The bytes `from..to` were written between `after` and `before`, in µs since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

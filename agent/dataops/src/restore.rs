@@ -190,6 +190,9 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
     // Each attempt excludes one more damaged object, so the loop terminates.
     loop {
         let mut plan = plan_restore(args, &config, &request).await?;
+        if args.dry_run && only.is_none() {
+            Box::pin(plan.warn_if_coarse()).await;
+        }
         println!("{plan}");
         let Err(error) = Box::pin(execute(args, &config, me, only.as_mut(), &mut plan)).await else { return Ok(()) };
         let damaged = target::damage_in(&error).filter(|damage| damage.is_data()).map(|damage| (plan.record.id, damage));

@@ -8,11 +8,12 @@ use regent_core::position::Position;
 use super::envelope::Envelope;
 use super::writers::Writers;
 use super::{BackupHistory, PARALLEL_DOWNLOADS, Progress, ProgressFn, blocking, prepare_dir};
-use crate::catalogue::Plan;
+use crate::catalogue::{Plan, RecoveryTarget};
 use crate::error::Error;
 use crate::layout::{Piece, name};
 use crate::log_files::{LogAssembler, base_segment};
 use crate::object_codec;
+use crate::write_times::MAX_POSITION_DELAY;
 
 /// Restored WAL or binlog files, to be replayed in order.
 #[derive(Clone, Debug, PartialEq)]
@@ -27,6 +28,13 @@ pub struct Log {
     pub is_coarse: bool,
 }
 
+impl Plan {
+    /// What remains once the piece at `index` is replayed.
+    pub(super) fn after_piece(&self, index: usize) -> Self {
+        Self { position: self.pieces[index].reaches.clone(), pieces: self.pieces[index + 1..].to_vec(), ..self.clone() }
+    }
+}
+
 impl BackupHistory {
     /// Downloads the log files of a plan into `dest`, which is created.
     ///
@@ -35,6 +43,17 @@ impl BackupHistory {
     /// The target is not empty or too small, archived log chunks are missing or damaged, or the key is wrong.
     pub async fn fetch_log(&self, plan: &Plan, dest: &Path, progress: ProgressFn<'_>) -> Result<Log, Error> {
         self.fetch_pieces(plan, &plan.pieces, Vec::new(), dest, progress).await
+    }
+
+    /// Whether a restore by `plan` would be [`Log::is_coarse`]. Downloads only the end of the binlog, into `scratch`.
+    pub async fn is_coarse(&self, plan: &Plan, scratch: &Path) -> Result<bool, Error> {
+        let (RecoveryTarget::At(target), Position::Mariadb(_)) = (&plan.wish, &plan.position) else { return Ok(false) };
+        // The third piece dates all that precedes it, so the earlier ones cannot change the answer.
+        let is_start = |run: &[Piece]| {
+            run[1].standalone && run[1].complete < run[2].complete && target.duration_since(run[2].complete) > MAX_POSITION_DELAY
+        };
+        let end = plan.pieces.windows(3).rposition(is_start).map_or_else(|| plan.clone(), |before| plan.after_piece(before));
+        Ok(self.fetch_log(&end, scratch, &|_| {}).await?.is_coarse)
     }
 
     /// Like [`BackupHistory::fetch_log`], but it downloads nothing that the restored base backup in `data` already has.

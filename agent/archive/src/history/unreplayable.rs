@@ -33,12 +33,7 @@ impl BackupHistory {
             return Ok(false);
         }
         let is_start = |pair: &[Piece]| pair[1].standalone && !record.is_in(&pair[0].reaches);
-        let end = match plan.pieces.windows(2).rposition(is_start) {
-            Some(before) => {
-                Plan { position: plan.pieces[before].reaches.clone(), pieces: plan.pieces[before + 1..].to_vec(), ..plan.clone() }
-            }
-            None => plan.clone(),
-        };
+        let end = plan.pieces.windows(2).rposition(is_start).map_or_else(|| plan.clone(), |before| plan.after_piece(before));
         Ok(!record.is_in(&self.fetch_log(&end, scratch, &|_| {}).await?.reaches))
     }
 

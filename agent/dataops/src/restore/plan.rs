@@ -17,6 +17,9 @@ pub(super) use search::{SearchRequest, Unrestorable};
 
 use crate::backup::parameters;
 
+pub(super) const COARSE_WARNING: &str =
+    "no commit times were recorded around the target. MariaDB's own timestamps decide, in whole seconds.";
+
 pub(super) struct RestorePlan {
     pub(super) history: BackupHistory,
     pub(super) recovery_plan: Plan,
@@ -101,6 +104,15 @@ impl RestorePlan {
             self.warnings.extend(parameters::compare(needed, &parameters::settings_to_record(config))?);
         }
         Ok(())
+    }
+
+    /// For a dry run: adds the warning that the replay would print. A binlog that cannot be read fails the restore itself.
+    pub(super) async fn warn_if_coarse(&mut self) {
+        if let Ok(scratch) = tempfile::tempdir()
+            && self.history.is_coarse(&self.recovery_plan, &scratch.path().join("log")).await.unwrap_or(false)
+        {
+            self.warnings.push(COARSE_WARNING.to_owned());
+        }
     }
 
     /// For a dry run: fails if the last restore of this base backup failed. Ignores a restore that had more WAL or binlog to

@@ -94,9 +94,7 @@ impl Replay<'_> {
             bail!("restores of {} are not supported yet", server.engine().kind())
         };
         if self.log.is_coarse {
-            eprintln!(
-                "Warning: no commit times were recorded around the target. MariaDB's own timestamps decide, in whole seconds."
-            );
+            eprintln!("Warning: {}", super::plan::COARSE_WARNING);
         }
         let position = if self.log.files.is_empty() && !matches!(target, Position::Postgres(_)) {
             // Nothing to replay: the server starts only to set the passwords.
