@@ -88,8 +88,8 @@ impl Runtime {
 
     fn run_op(&mut self, id: u64, op: member::Op) {
         let Some(executor) = self.executor() else { return };
-        let name = format!("{op:?}");
-        tracing::debug!(op = name, "Operation begins");
+        let name = crate::server::ops::label(&op, |member| self.shared.name_of(member));
+        tracing::debug!(?op, "Operation begins");
         self.shared.operation_counter.fetch_add(1, Ordering::Relaxed);
         if matches!(op, member::Op::Reclone { .. }) {
             self.reclone_progress = Some(0.0);

@@ -65,11 +65,20 @@ pub(crate) struct Executor {
     pub(crate) data_predate_restore: bool,
 }
 
+/// An operation as the log names it.
+pub(crate) fn label(op: &Op, name_of: impl Fn(MemberId) -> String) -> String {
+    match op {
+        Op::Follow { primary, .. } => format!("Follow {}", name_of(*primary)),
+        Op::Reclone { donor, rewind } => format!("{} from {}", if *rewind { "Rewind" } else { "Reclone" }, name_of(*donor)),
+        other => format!("{other:?}").chars().take_while(char::is_ascii_alphabetic).collect(),
+    }
+}
+
 impl Executor {
     /// Runs one operation, and ends early if the server exits. Once `superseded` is cancelled, it stops waiting for the primary,
     /// because a failover must not queue behind a request to a dead primary.
     pub(crate) async fn run(self, op: Op, exited: CancellationToken, superseded: CancellationToken) -> OpOutcome {
-        let (label, name) = (format!("{op:?}"), op.name());
+        let (label, name) = (label(&op, |member| self.shared.name_of(member)), op.name());
         let needs_server =
             !matches!(op, Op::Reclone { .. } | Op::TakeIn { .. } | Op::Initialise | Op::EndRecovery | Op::Stop | Op::Demote);
         if matches!(op, Op::Start | Op::Initialise | Op::Reclone { .. } | Op::TakeIn { .. }) {
@@ -249,13 +258,18 @@ impl Executor {
             _ => {}
         }
         self.shared.conditions.record_operation(op.name(), result.as_ref().err());
+        let label = match op {
+            SyncOp::Exclude(member) => format!("Exclude {}", self.shared.name_of(member)),
+            SyncOp::Include(member) => format!("Include {}", self.shared.name_of(member)),
+            other => format!("{other:?}"),
+        };
         match result {
             Ok(position) => {
-                tracing::info!(?op, "Sync set operation done");
+                tracing::info!(op = label, "Sync set operation done");
                 Ok(position)
             }
             Err(error) => {
-                tracing::warn!(?op, %error, "Sync set operation failed");
+                tracing::warn!(op = label, %error, "Sync set operation failed");
                 Err(error.to_string())
             }
         }
@@ -273,5 +287,16 @@ fn failed_outcome(error: EngineError) -> OpOutcome {
         diverged: error.fault == Fault::Diverged,
         unknown: error.fault == Fault::Timeout,
         reason: error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_names_members_and_omits_internal_fields() {
+        let ops = [Op::Reclone { donor: MemberId(2), rewind: true }, Op::Freeze { reach: None }, Op::Start];
+        assert_eq!(ops.map(|op| label(&op, |member| format!("db-{}", member.0))), ["Rewind from db-2", "Freeze", "Start"]);
     }
 }
