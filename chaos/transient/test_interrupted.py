@@ -61,6 +61,17 @@ def test_requested_backup_resumes_after_a_reboot(cluster):
     wait_for("a new backup", lambda: backups(cluster) - before, 150)
 
 
+def test_requested_backup_resumes_after_only_its_archiver_was_killed(cluster):
+    replica = replica_of(cluster)
+    wait_for("the request", lambda: cluster.ctl("backup", "now", "--member", replica.name))
+    process = wait_for("the backup", lambda: next(filter(is_backup, replica.pids()), None), 60, pause=0.05)
+    wait_for("its copy", lambda: any(replica.volume.glob("data.base.*")), 60, pause=0.05)
+    os.kill(process, signal.SIGSTOP)
+    replica.kill("archiver")
+    replica.start("archiver")
+    assert "done" in cluster.ctl("operations", "follow")
+
+
 def test_backup_that_kills_its_archiver_each_time_is_reported(cluster):
     replica = replica_of(cluster)
     wait_for("the request", lambda: cluster.ctl("backup", "now", "--member", replica.name))
@@ -202,6 +213,27 @@ def test_restores_are_no_incidents_of_the_replicas(cluster):
         cluster.ctl("restore", "--done", "--yes")
         assert "deleted already" in wait_for("the repetition", lambda: cluster.ctl("restore", "--done", "--yes"))
     assert "the data were recloned" not in cluster.ctl("list") + cluster.ctl("audit")
+
+
+@pytest.mark.engines("mariadb")
+def test_dry_run_warns_of_a_target_that_passed_while_the_archiver_was_down(cluster):
+    def target_between_two_rows(first):
+        cluster.client(primary).sql(f"INSERT INTO written VALUES ({first})")
+        target = now()
+        cluster.client(primary).sql(f"INSERT INTO written VALUES ({first + 1})")
+        return target
+
+    def warns(target):
+        return "in whole seconds" in wait_for("the plan", lambda: cluster.ctl("restore", "--at", target, "--dry-run"))
+
+    primary = cluster.wait_healthy()
+    primary.kill("archiver")
+    unsampled = target_between_two_rows(1)
+    primary.start("archiver")
+    assert warns(unsampled)
+    # Enough chunks that the dry run downloads only the last ones.
+    targets = [target_between_two_rows(row) for row in range(3, 33, 2)]
+    assert [warns(target) for target in (unsampled, targets[-1])] == [True, False]
 
 
 def test_undo_finds_a_restore_that_the_first_address_has_missed(cluster):

@@ -35,9 +35,13 @@ pub struct Args {
     /// Take a full backup, even if `backup.full_every_days` allows an incremental one.
     #[arg(long)]
     full: bool,
+    /// Exit when this parent process exits.
+    #[arg(long, hide = true, value_name = "PID")]
+    bound_to: Option<u32>,
 }
 
 pub fn run(args: &Args) -> anyhow::Result<()> {
+    regent_node::server::temporary::bind_to_parent(args.bound_to)?;
     block_on(async {
         let mut config = args.source.load_for_backups()?;
         if args.full

@@ -193,7 +193,9 @@ impl BaseBackups {
         }
         let _manual_run_failure = report::take_failure(&self.shared_dir);
         let binary = regent_node::own_binary::path();
-        match Command::new(binary).arg("backup").args(&self.config_args).spawn() {
+        // The next archiver repeats an interrupted backup, and would fail on the lock of one that still ran.
+        match Command::new(binary).args(["backup", "--bound-to", &std::process::id().to_string()]).args(&self.config_args).spawn()
+        {
             Ok(child) => {
                 tracing::info!(asked, "Starting a base backup");
                 self.running = Some((child, HeartbeatMonitor::of(heartbeat_file), attempt));
