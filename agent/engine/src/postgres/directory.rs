@@ -323,7 +323,7 @@ impl Postgres {
         };
         // Return the LSN one byte into the shutdown checkpoint record. A replica reaches that LSN only by replaying the whole
         // record. The record's exact end is not computed, because it depends on the server version and on page boundaries.
-        Ok(Some(Position::Postgres(WalPosition { timeline, lsn: Lsn(checkpoint.0 + 1), ancestors })))
+        Ok(checkpoint.0.checked_add(1).map(|lsn| Position::Postgres(WalPosition { timeline, lsn: Lsn(lsn), ancestors })))
     }
 
     fn new_dir(&self) -> PathBuf {
