@@ -128,12 +128,8 @@ rows:
     run: chaos/transient/run.sh $ENGINE test_interrupted.py -s -k 'not (cancelled or outlasts or history)'
   - name: transient/recorded
     needs: [root]
-    seconds: 300
-    run: chaos/transient/run.sh $ENGINE test_interrupted.py -s -k 'cancelled or outlasts or history'
-  - name: transient/replaced
-    needs: [root]
-    seconds: 240
-    run: chaos/transient/run.sh $ENGINE test_replaced.py -s
+    seconds: 480
+    run: chaos/transient/run.sh $ENGINE test_interrupted.py test_replaced.py -s -k 'cancelled or outlasts or history or replaced.py'
   - name: transient/older-agents
     needs: [root]
     engines: [postgres]
