@@ -46,7 +46,7 @@ impl Gtid {
         }
     }
 
-    /// Whether this transaction follows `position` without a gap. Always true on MySQL, whose binlogs list their previous GTIDs.
+    /// Whether this MariaDB transaction follows `position` without a gap.
     pub(crate) fn follows(&self, position: &Position) -> bool {
         let (Self::Mariadb { domain, sequence, .. }, Position::Mariadb(gtids)) = (self, position) else { return true };
         let newest = gtids.newest_per_domain();

@@ -81,3 +81,15 @@ fn each_mysql_relay_log_ends_with_a_rotate_event_that_names_the_next() {
     assert_eq!((header.kind, header.server, header.length), (kind::ROTATE, 7, rotate.len() as u64));
     assert_eq!((&rotate[HEADER + 8..], added("relay.000002")), (&b"relay.000002"[..], Vec::new()));
 }
+
+#[test]
+fn clone_continues_only_an_archive_that_reaches_its_first_binlog() {
+    let data = tempfile::tempdir().expect("a directory");
+    // Cloned at transaction 8. Its header lists no earlier one.
+    let header = [MAGIC.to_vec(), event(kind::FORMAT, &[0; 6]), event(kind::PREVIOUS_GTIDS, &[0; 8])].concat();
+    std::fs::write(data.path().join("binlog.index"), "./binlog.000001\n").expect("the index");
+    std::fs::write(data.path().join("binlog.000001"), [header, gtid(9), event(kind::XID, &[0; 8])].concat()).expect("the binlog");
+    let gap_end =
+        |archived| crate::tail::Tail::begin(data.path(), Some(&position(archived)), &position("1-9")).expect("a tail").gap_end;
+    assert_eq!(["1-6", "1-8", "1-9"].map(gap_end), [Some(position("1-9")), None, None]);
+}

@@ -1,5 +1,6 @@
 //! Follows the binlog files of MySQL and MariaDB through their index file.
 
+use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -10,9 +11,10 @@ use regent_core::position::Position;
 use regent_sys::fs::{self, File};
 
 use super::{Batch, TailError, TailStart, io_error};
-use crate::binlog::{Scanner, StopReason};
+use crate::binlog::{Gtid, Scanner, StopReason};
 use crate::error::Error;
 use crate::layout::Extent;
+use crate::lineage::has_reached;
 
 const INDEX_FILE: &str = "binlog.index";
 const READ_SIZE: usize = 4 << 20;
@@ -40,32 +42,57 @@ impl Tail {
         durable: &Position,
     ) -> Result<TailStart, TailError> {
         let names = binlog_names(data)?;
-        for name in archived.iter().flat_map(|_| names.iter().rev()) {
-            let Some(archived) = archived else { break };
-            let mut tail = Self::new(data, engine, name, Position::empty(engine));
-            tail.skip(&mut |_| false)?;
-            if !archived.contains(tail.scanner.position()) {
-                continue;
-            }
-            let mut tail = Self::new(data, engine, name, archived.clone());
-            // There must be no gap after the last archived transaction.
-            let mut follows = true;
-            tail.skip_archived(&mut |txn| {
-                let is_archived = txn.gtid.is_in(archived);
-                follows &= is_archived || txn.gtid.follows(archived);
-                is_archived
-            })?;
-            let next = names.iter().skip_while(|other| *other != name).nth(1);
-            let complete = next.is_some() || !follows || archived.contains(durable) || tail.has_more()?;
-            if follows && complete {
-                return Ok(TailStart { tail: super::Tail::Binlog(Box::new(tail)), gap_end: None });
-            }
-            break;
+        if let Some(archived) = archived
+            && let Some(first) = Self::file_after(data, engine, &names, archived)?
+            && Self::has_everything(data, engine, &names[first..], (archived, durable))?
+        {
+            let mut tail = Self::new(data, engine, &names[first], archived.clone());
+            tail.skip_archived(&mut |txn| txn.gtid.is_in(archived))?;
+            return Ok(TailStart { tail: super::Tail::Binlog(Box::new(tail)), gap_end: None });
         }
         let newest = names.last().ok_or_else(|| TailError::Purged(data.join(INDEX_FILE).display().to_string()))?;
         let mut tail = Self::new(data, engine, newest, durable.clone());
         tail.skip_archived(&mut |txn| txn.gtid.is_in(durable))?;
         Ok(TailStart { tail: super::Tail::Binlog(Box::new(tail)), gap_end: Some(durable.clone()) })
+    }
+
+    /// The index of the newest file whose header lists only archived transactions.
+    fn file_after(data: &Path, engine: EngineKind, names: &[String], archived: &Position) -> Result<Option<usize>, TailError> {
+        for (index, name) in names.iter().enumerate().rev() {
+            let mut tail = Self::new(data, engine, name, Position::empty(engine));
+            tail.skip(&mut |_| false)?;
+            if archived.contains(tail.scanner.position()) {
+                return Ok(Some(index));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the files have every transaction between `archived` and `durable`. Their headers cannot tell, because a clone
+    /// lists none of the transactions that it got from its donor.
+    fn has_everything(
+        data: &Path,
+        engine: EngineKind,
+        names: &[String],
+        (archived, durable): (&Position, &Position),
+    ) -> Result<bool, TailError> {
+        let (mut tail, mut domains, mut follows) = (Self::new(data, engine, "", archived.clone()), BTreeSet::new(), true);
+        for name in names {
+            tail.file.clone_from(name);
+            tail.scanner.next_file();
+            tail.skip(&mut |txn| {
+                // A MariaDB position has no holes, so only the next number of each domain shows one.
+                if let Gtid::Mariadb { domain, .. } = txn.gtid
+                    && !txn.gtid.is_in(archived)
+                    && domains.insert(domain)
+                {
+                    follows &= txn.gtid.follows(archived);
+                }
+                follows
+            })?;
+            tail.scanner.finish_txn();
+        }
+        Ok(follows && has_reached(tail.scanner.position(), durable))
     }
 
     pub(super) fn resume(data: &Path, engine: EngineKind, last: &Extent, archived: &Position) -> Result<Self, TailError> {
@@ -137,11 +164,6 @@ impl Tail {
             self.pending_header_len = 0;
         }
         Ok(())
-    }
-
-    fn has_more(&self) -> Result<bool, TailError> {
-        let path = self.data_dir.join(&self.file);
-        path.metadata().map(|meta| meta.len() > self.scanner.offset()).map_err(io_error("inspect", &path))
     }
 
     pub(super) fn read(&mut self, durable: &Position, max_len: usize) -> Result<Batch, TailError> {
