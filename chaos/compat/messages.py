@@ -23,6 +23,7 @@ ARRIVALS = {
     "agent/ctl/src/failure.rs": "an agent's refusal",
     "agent/dataops/src/archiver/host_monitor.rs": "another archiver's report",
     "agent/dataops/src/archiver/inventory.rs": "the repository's summary",
+    "agent/dataops/src/archiver/replica.rs": "the report of the primary's archiver",
     "agent/dataops/src/restore/drill.rs": "a restore's error",
     "agent/dataops/src/restore/plan.rs": "the repository's drill record",
     "agent/journal/src/alerts.rs": "the archiver's report",

@@ -168,6 +168,11 @@ impl BackupHistory {
     pub(crate) async fn begin_epoch(&self, start: &EpochStart) -> Result<(), Error> {
         self.repo.put_checksummed_json(&name::epoch(start.reign), start).await
     }
+
+    /// Whether the repository lets only one of two writers create an object. It is tried on the record of `epoch`.
+    pub(crate) async fn creates_atomically(&self, epoch: EpochId) -> Result<bool, Error> {
+        self.repo.refuses_to_create_again(&name::epoch(epoch)).await
+    }
 }
 
 /// Creates `target`, and checks that it is empty and has `bytes` of free space.

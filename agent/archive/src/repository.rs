@@ -224,6 +224,20 @@ impl Repository {
         Err(Error::Taken { store: self.url.clone(), name: name.to_owned() })
     }
 
+    /// Whether the store refuses to create `name`, which exists. A store that does not gets the bytes that it has already.
+    pub(crate) async fn refuses_to_create_again(&self, name: &str) -> Result<bool, Error> {
+        let (path, bytes) = (self.path(name), self.get(name).await?);
+        let create = || async {
+            match self.upload(&path, &bytes, PutMode::Create).await {
+                Err(error) if diagnosis::is_passing_conflict(&error) => Err(error),
+                Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => Ok(true),
+                Err(error) if diagnosis::lacks_conditional_put(&error) => Ok(false),
+                created => created.map(|_| false),
+            }
+        };
+        self.retry(RequestKind::Put, name, create).await
+    }
+
     async fn upload(&self, path: &Path, bytes: &Bytes, mode: PutMode) -> object_store::Result<PutResult> {
         let (payload, options) = (PutPayload::from_bytes(bytes.clone()), PutOptions { mode, ..PutOptions::default() });
         let Some(checksummed) = &self.second_client else { return self.inner.put_opts(path, payload, options).await };

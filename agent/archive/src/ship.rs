@@ -10,6 +10,7 @@
 
 mod begin;
 mod fork_detection;
+mod from_replica;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -90,6 +91,7 @@ pub struct Shipper {
     has_gap: bool,
     /// The next round stores a piece even if nothing was written.
     stores_idle_piece: bool,
+    replica_wait: from_replica::Wait,
 }
 
 /// The archiving state of one epoch.
@@ -127,6 +129,7 @@ impl Shipper {
             is_sampler_early: false,
             has_gap: false,
             stores_idle_piece: false,
+            replica_wait: from_replica::Wait::default(),
         }
     }
 
@@ -156,15 +159,16 @@ impl Shipper {
             if let Some((piece, object)) = &run.pending {
                 let mut put = self.history.put_piece(piece, object.clone()).await;
                 if let Err(Error::Taken { name, .. }) = &put {
-                    let existing = self.history.find_header(piece.reign, piece.number).await?;
-                    if existing.is_some_and(|existing| run.has_stored || !begin::may_be_retry(piece, &existing)) {
+                    let existing = self.history.find_with_envelope(piece.reign, piece.number).await?;
+                    let existing = existing.filter(|(_, envelope)| !envelope.from_replica);
+                    if existing.is_some_and(|(existing, _)| run.has_stored || !begin::may_be_retry(piece, &existing)) {
                         put = Err(fork_detection::fork_error(
                             primary,
                             run.last_stored(),
                             format!("another copy of the cluster wrote {name}"),
                         ));
                     } else if !std::mem::replace(&mut has_resynced, true) {
-                        // The previous archiver died during this upload. Its piece is valid, so continue after it.
+                        // A replica was faster, or the previous archiver died during this upload. That piece is valid.
                         run = self.begin(primary).await?;
                         continue;
                     }
@@ -310,6 +314,6 @@ impl EpochRun {
             standalone: batch.can_start_replay,
         };
         let epoch_start = self.epoch_start.clone().filter(|_| self.next_number == 1);
-        (piece, Envelope { body: None, file_header: hex::encode(batch.file_header), epoch_start }, batch.bytes)
+        (piece, Envelope { file_header: hex::encode(batch.file_header), epoch_start, ..Envelope::default() }, batch.bytes)
     }
 }

@@ -239,6 +239,8 @@ reasons! {
         "Wait for it with `regentctl operations follow`, or cancel it.";
     BackupsFound: "A new Database would start empty, but its repository has backups of an earlier one of that name.",
         "Set `ifBackupsExist` to `Restore` or to `StartEmpty`.";
+    ArchiveCatchingUp: "A new primary lacks the WAL or binlog that follows the archive, so a replica uploads it.",
+        "Wait. If no replica has it, a gap is reported and a base backup follows.";
 }
 
 impl Reason {

@@ -19,6 +19,7 @@ mod periodic;
 mod primary;
 mod problems;
 mod process;
+mod replica;
 mod restores;
 mod retention;
 mod scan;
@@ -37,7 +38,7 @@ use directory_watch::DirectoryWatch;
 use jiff::{SignedDuration, Timestamp};
 use primary::PrimaryTasks;
 pub use process::ArchiverProcess;
-use regent_archive::{Agent, BackupHistory, JournalArchive, Repository, Sampler, Task, fork};
+use regent_archive::{Agent, BackupHistory, JournalArchive, PrimaryInfo, Repository, Sampler, Task};
 use regent_core::backup::Drill;
 use regent_core::message::Role;
 use regent_core::state::Phase;
@@ -46,7 +47,7 @@ use regent_core::{EngineKind, Position, Reason};
 use regent_node::config::source::ConfigSource;
 use regent_node::config::{Backup, Config};
 use regent_node::logs::LogFormat;
-use regent_node::state::{backup_history, backup_status, unreplayable};
+use regent_node::state::{backup_status, unreplayable};
 use regent_node::{clock, logs, pod};
 use regent_sys::fs::{self, OpenOptions};
 use rustix::fs::{FlockOperation, flock};
@@ -63,8 +64,6 @@ const FINAL_UPLOAD_RETRY: Duration = Duration::from_secs(5);
 /// Delay before the archiver tries again to start with a configuration that was unusable.
 const CONFIG_RETRY_DELAY: Duration = Duration::from_secs(15);
 
-/// How often a replica's archiver polls the primary's backup status.
-const PRIMARY_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Assumed age of a WAL or binlog position from an agent of an older release, which does not report when it queried its server.
 const MAX_POSITION_AGE: SignedDuration = SignedDuration::from_secs(3);
 
@@ -106,6 +105,8 @@ struct Archiver {
     requests: DirectoryWatch,
     /// When the primary's backup status was last polled.
     polled_at: Option<Instant>,
+    /// The new primary for which this replica uploads.
+    waiting_primary: Option<PrimaryInfo>,
     backups: BaseBackups,
     status: StatusWriter,
 }
@@ -267,6 +268,7 @@ impl Archiver {
             config_source: source.clone(),
             requests: DirectoryWatch::of(config.exchange()),
             polled_at: None,
+            waiting_primary: None,
             config,
             data_dir: data,
             backup,
@@ -365,7 +367,7 @@ impl Archiver {
         let history = self.history_id(&view);
         if self.last_history.replace(history.clone()).is_some_and(|before| before != history) {
             self.status.reset();
-            self.backups.reset();
+            self.backups.reset(&mut self.status);
             self.primary = None;
         }
         self.status.set_history(history);
@@ -437,26 +439,6 @@ impl Archiver {
         if let Err(error) = store.await {
             tracing::warn!(%error, "Cannot record that transaction {} cannot be replayed", record.transaction);
         }
-    }
-
-    /// Polls the position up to which the primary has archived. A replica retains the WAL or binlog after that position, because
-    /// it may be promoted and must then archive it.
-    async fn poll_primary(&mut self, view: &ClusterView) {
-        if self.polled_at.is_some_and(|at| at.elapsed() < PRIMARY_POLL_INTERVAL) {
-            return;
-        }
-        self.polled_at = Some(Instant::now());
-        let primary =
-            view.members.iter().find(|member| Some(member.id) == view.primary && member.name != self.config.member.name);
-        let Some(Ok(agent)) = primary.map(|primary| Agent::at(&primary.api_address)) else { return };
-        let (Ok(report), own) = (agent.backups().await, self.history_id(view)) else { return };
-        if report.history != own
-            && fork::is_fork_of(&report.history, fork::root(&own))
-            && let Err(error) = backup_history::switch_to_fork(self.config.exchange(), &report.history)
-        {
-            tracing::warn!(%error, "Cannot record the primary's new backup history");
-        }
-        self.status.copy_from_primary(report);
     }
 }
 

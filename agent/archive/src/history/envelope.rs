@@ -20,6 +20,9 @@ pub(crate) struct Envelope {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "began")]
     pub(crate) epoch_start: Option<EpochStart>,
+    /// A replica stored the piece from its own log, so the extents say nothing about the primary's files.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) from_replica: bool,
 }
 
 #[derive(Serialize)]

@@ -53,7 +53,11 @@ impl BackupHistory {
     /// Reads a piece's header. Returns `None` if the piece is damaged or was deleted. Even the newest piece can be deleted once
     /// it exceeds the maximum backup age.
     pub(crate) async fn find_header(&self, epoch: EpochId, number: u64) -> Result<Option<Piece>, Error> {
-        Ok(self.tolerate_unreadable(self.read_header(epoch, number).await)?.map(|(piece, _)| piece))
+        Ok(self.find_with_envelope(epoch, number).await?.map(|(piece, _)| piece))
+    }
+
+    pub(crate) async fn find_with_envelope(&self, epoch: EpochId, number: u64) -> Result<Option<(Piece, Envelope)>, Error> {
+        self.tolerate_unreadable(self.read_header(epoch, number).await)
     }
 
     /// Encodes a piece: its header, then its compressed and encrypted log bytes.

@@ -27,20 +27,56 @@ use crate::tail::{Tail, TailError, find_in_binlogs};
 const COMPARED_PIECES: u64 = 64;
 const PARALLEL_READS: usize = 16;
 
+/// The end of the archive, and the same position in the server's WAL or binlog.
+pub(super) struct ArchiveEnd {
+    pub(super) run: EpochRun,
+    /// The epoch's start record, if it must be stored before the first piece.
+    new_record: Option<EpochStart>,
+    /// The previous epoch, as long as the primary has stored no piece of its own.
+    pub(super) open_after: Option<EpochId>,
+}
+
 impl Shipper {
-    /// Finds the end of the archive, and the same position in the server's WAL or binlog.
     pub(super) async fn begin(&mut self, primary: &PrimaryInfo) -> Result<EpochRun, Error> {
+        let waited = self.replica_wait.interrupt();
+        let end = self.find_end(primary).await?;
+        self.replica_wait.check(&end, waited, primary.asked)?;
+        self.start_at(end).await
+    }
+
+    pub(super) async fn start_at(&self, end: ArchiveEnd) -> Result<EpochRun, Error> {
+        if let Some(record) = &end.new_record {
+            self.history.begin_epoch(record).await?;
+        }
+        Ok(end.run)
+    }
+
+    /// Stores nothing in the archive.
+    pub(super) async fn find_end(&mut self, primary: &PrimaryInfo) -> Result<ArchiveEnd, Error> {
         self.history = self.history.without_known_damage();
         let epochs = self.history.epochs().await?;
         self.history.check_access().await?;
         self.check_no_fork(primary, &epochs).await?;
         let recorded = epochs.get(&primary.reign);
-        if let Some(number) = self.history.last_piece(primary.reign).await? {
-            return Ok(EpochRun { epoch_start: recorded.cloned(), ..self.resume(primary, number).await? });
-        }
+        let previous_epoch = epochs.range(..primary.reign).next_back().map(|(epoch, _)| *epoch);
+        let Some(number) = self.history.last_piece(primary.reign).await? else {
+            let run = self.first_run(primary, &epochs).await?;
+            // A damaged epoch record is not overwritten, because the epoch's first piece carries a copy.
+            let is_new = recorded.is_none() && !self.history.is_damaged(&name::epoch(primary.reign));
+            return Ok(ArchiveEnd { new_record: run.epoch_start.clone().filter(|_| is_new), run, open_after: previous_epoch });
+        };
+        let (piece, envelope) = self.history.find_with_envelope(primary.reign, number).await?.unzip();
+        let from_replica = envelope.is_some_and(|envelope| envelope.from_replica);
+        let run = EpochRun { epoch_start: recorded.cloned(), ..self.resume(primary, number, piece, from_replica).await? };
+        Ok(ArchiveEnd { run, new_record: None, open_after: previous_epoch.filter(|_| from_replica) })
+    }
+
+    /// Starts an epoch that has no piece yet.
+    async fn first_run(&self, primary: &PrimaryInfo, epochs: &BTreeMap<EpochId, EpochStart>) -> Result<EpochRun, Error> {
+        let recorded = epochs.get(&primary.reign);
         let previous = match recorded {
             Some(recorded) => recorded.follows,
-            None => self.find_previous_piece(primary, &epochs).await?,
+            None => self.find_previous_piece(primary, epochs).await?,
         };
         let stored = match previous {
             Some((epoch, number)) => self.history.find_header(epoch, number).await?.map(|mut piece| {
@@ -64,10 +100,6 @@ impl Shipper {
             follows: previous.filter(|_| start.gap_end.is_none()),
             promoted_ms: primary.promotion(primary.reign).map(|promotion| promotion.at_ms),
         });
-        // A damaged epoch record is not overwritten, because the epoch's first piece carries a copy.
-        if recorded.is_none() && !self.history.is_damaged(&name::epoch(primary.reign)) {
-            self.history.begin_epoch(&record).await?;
-        }
         let complete = if start.gap_end.is_some() { primary.asked } else { complete };
         Ok(EpochRun {
             epoch_start: Some(record),
@@ -76,22 +108,34 @@ impl Shipper {
         })
     }
 
-    /// Continues the current epoch after an archiver restart or a failed round.
-    async fn resume(&self, primary: &PrimaryInfo, number: u64) -> Result<EpochRun, Error> {
-        let piece = self.history.find_header(primary.reign, number).await?;
+    /// Continues the current epoch after `piece`: after an archiver restart, a failed round, or a replica's uploads.
+    async fn resume(
+        &self,
+        primary: &PrimaryInfo,
+        number: u64,
+        piece: Option<Piece>,
+        from_replica: bool,
+    ) -> Result<EpochRun, Error> {
         let last = piece.iter().flat_map(|piece| &piece.extents).rfind(|extent| !extent.file.ends_with(".history")).cloned();
-        let (previous_end, complete) = piece.map_or((None, primary.asked), |piece| (Some(piece.reaches), piece.complete));
+        let (previous_end, complete) = piece.map_or((None, primary.asked), |mut piece| {
+            if from_replica {
+                piece.add_ancestors(&primary.held);
+            }
+            (Some(piece.reaches), piece.complete)
+        });
         let (data, position, end) = (self.data_dir.clone(), primary.held.clone(), last.clone().zip(previous_end.clone()));
         let start = blocking(move || {
-            let resumed = end.ok_or_else(|| TailError::Purged("the end of the archive".to_owned()));
-            match resumed.and_then(|(last, archived)| Tail::resume(&data, &last, &archived, &position)) {
-                Ok(tail) => Ok((tail, None)),
-                Err(TailError::Other(error)) => Err(error),
-                Err(TailError::Purged(what)) => {
-                    tracing::warn!(what, "Cannot continue the WAL or binlog archive: a new base backup is needed");
-                    Tail::begin(&data, None, &position).map(|start| (start.tail, start.gap_end)).map_err(read_error)
-                }
+            let begin = |archived| Tail::begin(&data, archived, &position).map(|start| (start.tail, start.gap_end));
+            let resumed = match &end {
+                Some((_, archived)) if from_replica => begin(Some(archived)),
+                Some((last, archived)) => Tail::resume(&data, last, archived, &position).map(|tail| (tail, None)),
+                None => Err(TailError::Purged("the end of the archive".to_owned())),
+            };
+            if let Err(TailError::Purged(what)) = resumed {
+                tracing::warn!(what, "Cannot continue the WAL or binlog archive: a new base backup is needed");
+                return begin(None).map_err(read_error);
             }
+            resumed.map_err(read_error)
         });
         let (tail, gap_end) = start.await?;
         let mut run = EpochRun::new(primary.reign, number + 1, tail, gap_end, complete);

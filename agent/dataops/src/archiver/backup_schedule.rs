@@ -13,6 +13,8 @@ const DISCOVERY_DELAY: SignedDuration = SignedDuration::from_mins(3);
 
 /// An archiver that has not written its status for this long, beyond its interval, may have died during its backup.
 const STATUS_VALIDITY: SignedDuration = SignedDuration::from_mins(1);
+/// Another member's backup may hang, and a second one does less harm than none.
+const WAIT_MAX: SignedDuration = SignedDuration::from_hours(1);
 
 /// This member's backup attempts in the current backup history. Reset for a new history, which has no base backup yet.
 #[derive(Debug, Default)]
@@ -26,8 +28,8 @@ pub(super) struct BackupSchedule {
     succeeded_at: Timestamp,
     /// Backups taken since the primary last reported that it needs no base backup.
     ineffective_backups: u32,
-    /// When another member was last seen taking a backup.
-    other_seen_at: Timestamp,
+    /// When another member was first and last seen taking the backup that is due.
+    other_seen: Option<(Timestamp, Timestamp)>,
 }
 
 /// When the newest usable backup was taken. If a wrong clock dated a backup in the future, the time in its ID is used.
@@ -41,7 +43,7 @@ pub(super) fn last_taken(bases: &[BaseStatus], now: Timestamp) -> Option<Timesta
 
 impl BackupSchedule {
     pub(super) fn record_start(&mut self, now: Timestamp) {
-        (self.is_running, self.started_at) = (true, now);
+        (self.is_running, self.started_at, self.other_seen) = (true, now, None);
     }
 
     /// Whether a backup of the current backup history is running. A backup of a history that a restore or fork has replaced does
@@ -84,10 +86,15 @@ impl BackupSchedule {
             clock::from_unix_ms(status.at_ms).is_some_and(|at| now.duration_since(at).abs() < validity)
         };
         if others.iter().any(|status| !status.doing.is_empty() && is_alive(status)) {
-            self.other_seen_at = now;
+            self.other_seen = Some((self.other_seen.map_or(now, |(first, _)| first), now));
         }
         // By then, the primary has listed that backup, unless it failed.
-        now.duration_since(self.other_seen_at).abs() < RETRY_MIN
+        self.other_seen.take_if(|(_, last)| now.duration_since(*last).abs() >= RETRY_MIN);
+        self.other_seen.is_some_and(|(first, _)| now.duration_since(first).abs() < WAIT_MAX)
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.other_seen.is_some()
     }
 
     /// Whether a base backup is due, by `schedule` or because `status` asks for one. `status` comes from the primary's archiver,
@@ -109,8 +116,10 @@ impl BackupSchedule {
             count => Some(DISCOVERY_DELAY * 2_i32.pow((count - 1).min(7))),
         };
         let last = listed.max(self.succeeded_at);
-        (status.needs_base && delay.is_none_or(|delay| now.duration_since(self.succeeded_at) > delay))
-            || schedule.and_then(|schedule| schedule.next(last)).is_some_and(|next| next <= now)
+        let is_due = (status.needs_base && delay.is_none_or(|delay| now.duration_since(self.succeeded_at) > delay))
+            || schedule.and_then(|schedule| schedule.next(last)).is_some_and(|next| next <= now);
+        self.other_seen.take_if(|_| !is_due);
+        is_due
     }
 }
 
@@ -159,11 +168,12 @@ mod tests {
             |at| BackupStatus { doing: "a backup".to_owned(), at_ms: clock::unix_ms(minute(at)), ..BackupStatus::default() };
         let start = |status_at: &dyn Fn(i64) -> BackupStatus| {
             let mut schedule = BackupSchedule::default();
-            (0..).find(|at| !schedule.waits_for_others(&[status_at(*at)], minute(*at)))
+            (0..100).find(|at| !schedule.waits_for_others(&[status_at(*at)], minute(*at)))
         };
         assert_eq!(start(&|_| BackupStatus::default()), Some(0));
         assert_eq!(start(&|at| if at <= 20 { other(at) } else { BackupStatus::default() }), Some(21));
         assert_eq!(start(&|at| other(at.min(5))), Some(6));
+        assert_eq!(start(&other), Some(60), "a backup that never ends");
     }
 
     #[test]

@@ -116,7 +116,9 @@ impl BaseBackups {
     }
 
     /// Forgets earlier backup and dump attempts. Call this when the backup history changes, as after a restore.
-    pub(super) fn reset(&mut self) {
+    pub(super) fn reset(&mut self, status: &mut StatusWriter) {
+        // No member should wait for a backup that goes into the old history.
+        status.set_activity("");
         (self.attempts, self.unrecorded_failure) = (BackupSchedule::default(), None);
         BackupAttempt::end(&self.shared_dir);
         self.dumps.reset();
@@ -157,8 +159,11 @@ impl BaseBackups {
                 }
                 return;
             }
+            let was_waiting = self.attempts.is_waiting();
             if self.attempts.waits_for_others(&other_statuses(view, me).await, Timestamp::now()) {
-                tracing::info!("Leaving the base backup to another member");
+                if !was_waiting {
+                    tracing::info!("Leaving the base backup to another member");
+                }
                 return;
             }
         }
@@ -215,11 +220,10 @@ impl BaseBackups {
         let Some((child, heartbeat, attempt)) = &mut self.running else { return };
         let (attempt, is_cancelled) = (*attempt, attempt.is_cancelled(&self.shared_dir));
         let failure = match child.try_wait() {
-            Ok(None) if !is_cancelled && !heartbeat.is_stalled() => return,
-            Ok(None) => {
-                terminate(child);
-                return;
-            }
+            // A hung process may not act on SIGTERM.
+            Ok(None) if heartbeat.is_stalled() => return drop(child.kill()),
+            Ok(None) if is_cancelled => return terminate(child),
+            Ok(None) => return,
             Ok(Some(exit)) if exit.success() => None,
             Ok(Some(_)) if is_cancelled => return self.forget_cancelled(status),
             Ok(Some(exit)) => {

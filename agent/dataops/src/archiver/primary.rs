@@ -71,7 +71,7 @@ impl Archiver {
 
     /// Uploads new WAL or binlog and checks for a fork. Call it only while this primary holds its lease.
     pub(super) async fn primary_round(&mut self, view: &ClusterView, primary: &PrimaryInfo) -> anyhow::Result<()> {
-        let mut result = self.upload(view, primary).await;
+        let mut result = self.upload(view, primary, self.replica_timeout(view)).await;
         let Some(tasks) = &mut self.primary else { return Ok(result?) };
         if result.is_ok() {
             result = tasks.check_fork(primary).await;
@@ -92,7 +92,13 @@ impl Archiver {
         tasks.store_configuration(self.config.exchange()).await.context("cannot store the cluster configuration")
     }
 
-    pub(super) async fn upload(&mut self, view: &ClusterView, primary: &PrimaryInfo) -> Result<(), Error> {
+    /// See [`Shipper::wait_for_replicas`] for `replica_timeout`.
+    pub(super) async fn upload(
+        &mut self,
+        view: &ClusterView,
+        primary: &PrimaryInfo,
+        replica_timeout: Duration,
+    ) -> Result<(), Error> {
         self.status.set_primary();
         let id = self.history_id(view);
         if self.primary.as_ref().is_none_or(|tasks| tasks.record.id != id) {
@@ -102,6 +108,7 @@ impl Archiver {
         if let Some(sampler) = self.replica_sampler.take() {
             tasks.shipper.adopt_sampler(primary.reign, sampler);
         }
+        tasks.shipper.wait_for_replicas(replica_timeout);
         let shipped @ Shipped { gap, .. } = Box::pin(tasks.shipper.round(primary)).await?;
         if gap {
             tasks.rescan();
