@@ -28,12 +28,8 @@ pub struct Log {
     pub is_coarse: bool,
 }
 
-impl Plan {
-    /// What remains once the piece at `index` is replayed.
-    pub(super) fn after_piece(&self, index: usize) -> Self {
-        Self { position: self.pieces[index].reaches.clone(), pieces: self.pieces[index + 1..].to_vec(), ..self.clone() }
-    }
-}
+/// The most that planning downloads into the temporary directory, which may be in memory.
+const PREVIEW_BYTES_MAX: u64 = 256 << 20;
 
 impl BackupHistory {
     /// Downloads the log files of a plan into `dest`, which is created.
@@ -45,15 +41,26 @@ impl BackupHistory {
         self.fetch_pieces(plan, &plan.pieces, Vec::new(), dest, progress).await
     }
 
-    /// Whether a restore by `plan` would be [`Log::is_coarse`]. Downloads only the end of the binlog, into `scratch`.
-    pub async fn is_coarse(&self, plan: &Plan, scratch: &Path) -> Result<bool, Error> {
+    /// Whether a restore by `plan` would be [`Log::is_coarse`].
+    pub async fn is_coarse(&self, plan: &Plan) -> Result<bool, Error> {
         let (RecoveryTarget::At(target), Position::Mariadb(_)) = (&plan.wish, &plan.position) else { return Ok(false) };
         // The third piece dates all that precedes it, so the earlier ones cannot change the answer.
         let is_start = |run: &[Piece]| {
             run[1].standalone && run[1].complete < run[2].complete && target.duration_since(run[2].complete) > MAX_POSITION_DELAY
         };
-        let end = plan.pieces.windows(3).rposition(is_start).map_or_else(|| plan.clone(), |before| plan.after_piece(before));
-        Ok(self.fetch_log(&end, scratch, &|_| {}).await?.is_coarse)
+        Ok(self.preview(plan, plan.pieces.windows(3).rposition(is_start)).await?.is_coarse)
+    }
+
+    /// Reads the pieces of `plan` that follow the one at index `after`. The files of the result are gone.
+    pub(super) async fn preview(&self, plan: &Plan, after: Option<usize>) -> Result<Log, Error> {
+        let position = after.map_or(&plan.position, |index| &plan.pieces[index].reaches).clone();
+        let rest = Plan { position, pieces: plan.pieces[after.map_or(0, |index| index + 1)..].to_vec(), ..plan.clone() };
+        let bytes = log_bytes(&rest.pieces);
+        if bytes > PREVIEW_BYTES_MAX {
+            return Err(Error::Invalid(format!("that needs {} MiB of binlog", bytes >> 20)));
+        }
+        let scratch = tempfile::tempdir().map_err(Error::local("create a directory in", &std::env::temp_dir()))?;
+        self.fetch_log(&rest, scratch.path(), &|_| {}).await
     }
 
     /// Like [`BackupHistory::fetch_log`], but it downloads nothing that the restored base backup in `data` already has.
@@ -91,7 +98,7 @@ impl BackupHistory {
         dest: &Path,
         progress: ProgressFn<'_>,
     ) -> Result<Log, Error> {
-        let total = pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum();
+        let total = log_bytes(pieces);
         let target = dest.to_owned();
         blocking(move || prepare_dir(&target, total)).await?;
         let mut fetched = stream::iter(pieces).map(|piece| self.fetch_piece(piece)).buffered(PARALLEL_DOWNLOADS);
@@ -106,5 +113,46 @@ impl BackupHistory {
         }
         let gate = writers.gate();
         blocking(move || gate.run(|| assembler.finish())).await
+    }
+}
+
+fn log_bytes(pieces: &[Piece]) -> u64 {
+    pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+
+    use jiff::Timestamp;
+    use regent_core::{EngineKind, Epoch};
+
+    use super::*;
+    use crate::Repository;
+    use crate::layout::{BaseId, EpochId, Extent};
+
+    #[tokio::test]
+    async fn planning_downloads_no_long_binlog() {
+        let (position, at) = (Position::empty(EngineKind::Mariadb), Timestamp::UNIX_EPOCH);
+        let piece = Piece {
+            reign: EpochId { generation: 0, epoch: Epoch(1) },
+            number: 1,
+            extents: vec![Extent { file: "binlog.000001".to_owned(), offset: 0, bytes: 16 << 20 }],
+            reaches: position.clone(),
+            complete: at,
+            behind_s: 0,
+            after: None,
+            ended: Vec::new(),
+            last: None,
+            stored: 0,
+            standalone: false,
+            previous_end: None,
+        };
+        let (base, wish, pieces) = (BaseId::new(at, 1), RecoveryTarget::At(at), vec![piece; 20]);
+        let plan = Plan { base, reaches: position.clone(), position, pieces, cuts: BTreeMap::new(), wish };
+        let repo = Repository::from_object_store(Arc::new(object_store::memory::InMemory::new()), None);
+        let refusal = BackupHistory::open(&repo, "shop", "id").is_coarse(&plan).await.unwrap_err();
+        assert_eq!(refusal.to_string(), "that needs 320 MiB of binlog");
     }
 }

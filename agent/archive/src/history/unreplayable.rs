@@ -1,7 +1,5 @@
 //! Stores the records of transactions that cannot be replayed, one object each, so that every member and every restore sees them.
 
-use std::path::Path;
-
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use regent_core::Position;
 
@@ -26,15 +24,14 @@ impl BackupHistory {
     }
 
     /// Whether a restore by `plan` ends before the transaction of `record`. If a target time falls in the transaction's piece, only
-    /// that piece can tell, so the end of the binlog is downloaded into `scratch`.
-    pub async fn ends_before(&self, plan: &Plan, record: &Unreplayable, scratch: &Path) -> Result<bool, Error> {
+    /// that piece can tell, so the end of the binlog is downloaded.
+    pub async fn ends_before(&self, plan: &Plan, record: &Unreplayable) -> Result<bool, Error> {
         let is_time = matches!(plan.wish, RecoveryTarget::At(_));
         if !is_time || record.is_in(&plan.reaches) || matches!(plan.position, Position::Postgres(_)) {
             return Ok(false);
         }
         let is_start = |pair: &[Piece]| pair[1].standalone && !record.is_in(&pair[0].reaches);
-        let end = plan.pieces.windows(2).rposition(is_start).map_or_else(|| plan.clone(), |before| plan.after_piece(before));
-        Ok(!record.is_in(&self.fetch_log(&end, scratch, &|_| {}).await?.reaches))
+        Ok(!record.is_in(&self.preview(plan, plan.pieces.windows(2).rposition(is_start)).await?.reaches))
     }
 
     /// All readable records, oldest first.

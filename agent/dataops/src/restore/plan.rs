@@ -106,12 +106,11 @@ impl RestorePlan {
         Ok(())
     }
 
-    /// For a dry run: adds the warning that the replay would print. A binlog that cannot be read fails the restore itself.
+    /// For a dry run: adds the warning that the replay would print.
     pub(super) async fn warn_if_coarse(&mut self) {
-        if let Ok(scratch) = tempfile::tempdir()
-            && self.history.is_coarse(&self.recovery_plan, &scratch.path().join("log")).await.unwrap_or(false)
-        {
-            self.warnings.push(COARSE_WARNING.to_owned());
+        match self.history.is_coarse(&self.recovery_plan).await {
+            Ok(is_coarse) => self.warnings.extend(is_coarse.then(|| COARSE_WARNING.to_owned())),
+            Err(error) => self.warnings.push(format!("cannot check whether the target is exact only to the second: {error}")),
         }
     }
 

@@ -3,7 +3,7 @@
 use anyhow::{bail, ensure};
 use regent_archive::layout::split_history_id;
 use regent_archive::{
-    BackupHistory, BaseId, Damage, HistoryPlan, HistoryRecord, HistorySelector, Outline, Plan, RecoveryTarget, Repository, Span,
+    BackupHistory, BaseId, Damage, HistoryPlan, HistoryRecord, HistorySelector, Outline, RecoveryTarget, Repository, Span,
     Unreplayable, selection,
 };
 use regent_core::Reason;
@@ -215,17 +215,12 @@ async fn search_history(
     if let Ok((plan, _)) = &candidate.found {
         for record in outline.unreplayable_in(plan) {
             // In doubt it counts.
-            if !Box::pin(ends_before(&backups, plan, &record)).await.unwrap_or(false) {
+            if !Box::pin(backups.ends_before(plan, &record)).await.unwrap_or(false) {
                 unreplayable.push(record);
             }
         }
     }
     Ok(SearchResult { candidate, backups, shortfalls, other_damage, unreplayable, rivals: Vec::new() })
-}
-
-async fn ends_before(backups: &BackupHistory, plan: &Plan, record: &Unreplayable) -> anyhow::Result<bool> {
-    let scratch = tempfile::tempdir()?;
-    Ok(backups.ends_before(plan, record, &scratch.path().join("log")).await?)
 }
 
 /// Adds the damage and gaps that affected the result to `shortfalls`, and returns the other damage.
