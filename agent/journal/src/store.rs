@@ -60,13 +60,15 @@ impl Store {
         self.backlog.push_back(Entry { member: self.member.clone(), seq: self.last_seq, at_ms, summary, event });
     }
 
-    /// Durably adds entries of another journal, unchanged. Skips those that are not newer than the last one of an earlier
-    /// call. They must be in order, and those of different members may have the same `seq`.
+    /// Durably adds entries of other journals, unchanged. Skips those that are not newer than the last one. Within one call,
+    /// entries of different members may have the same `seq`, in the order of their names.
     pub fn import(&mut self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
-        let known = self.last_seq;
+        let mut last_member = None;
         for entry in entries {
-            if entry.seq > known && entry.seq >= self.last_seq {
-                self.last_seq = entry.seq;
+            if entry.seq > self.last_seq
+                || (entry.seq == self.last_seq && last_member.as_ref().is_some_and(|last| *last < entry.member))
+            {
+                (self.last_seq, last_member) = (entry.seq, Some(entry.member.clone()));
                 self.backlog.push_back(entry);
             }
         }

@@ -54,9 +54,11 @@ impl Journal {
             move || (is_new || (directory.exists() && !directory.join(COMPLETE).exists())).then(|| Store::open(&directory, ""));
         let Ok(Some(_)) = spawn_blocking(open).await else { return };
         for attempt in 0.. {
-            tokio::time::sleep(RETRY_DELAY).await;
-            let Some(state) = shared.consensus.get().map(|_| shared.state()).filter(|state| state.created.is_some()) else {
-                continue;
+            let state = loop {
+                tokio::time::sleep(RETRY_DELAY).await;
+                if let Some(state) = shared.consensus.get().map(|_| shared.state()).filter(|state| state.created.is_some()) {
+                    break state;
+                }
             };
             let older: Vec<_> = state.members.keys().copied().filter(|id| *id < shared.me).collect();
             if older.is_empty() {
@@ -84,9 +86,13 @@ impl Journal {
         let end = self.read(0).await?.entries.first().map_or(started_seq, |first| first.seq);
         let directory = self.inherited_dir();
         let mut store = spawn_blocking(move || Store::open(&directory, "")).await?;
-        let (mut next, mut spans) = (Some(store.last_seq()), Vec::new());
+        let (mut next, mut spans, mut sources, mut required) = (Some(store.last_seq()), Vec::new(), sources.to_vec(), required);
         while let Some(after) = next {
-            let page = join(fetch(shared, sources, required, after).await?);
+            let pages;
+            (sources, pages) = fetch(shared, &sources, required, after).await?.into_iter().unzip();
+            // A member that misses one page would leave a hole, so the next attempt resumes at that page.
+            required = sources.len();
+            let page = join(pages);
             next = page.next;
             let (older, newer): (Vec<_>, Vec<_>) = page.entries.into_iter().partition(|entry| (1..end).contains(&entry.seq));
             // A writable span is recorded when it ends, so one that began earlier may have any later number, or none yet.
@@ -103,12 +109,12 @@ impl Journal {
     }
 }
 
-async fn fetch(shared: &Shared, sources: &[MemberId], required: usize, after: u64) -> io::Result<Vec<Page>> {
+async fn fetch(shared: &Shared, sources: &[MemberId], required: usize, after: u64) -> io::Result<Vec<(MemberId, Page)>> {
     let calls = sources.iter().map(|source| peer::call_other(shared, *source, Request::Journal { after }, CALL_TIMEOUT));
     let (mut pages, mut failure) = (Vec::new(), None);
-    for reply in join_all(calls).await {
+    for (source, reply) in sources.iter().zip(join_all(calls).await) {
         match reply {
-            Ok(page) => pages.push(page),
+            Ok(page) => pages.push((*source, page)),
             Err(error) => failure = Some(io::Error::other(error)),
         }
     }
@@ -156,7 +162,7 @@ mod tests {
             while let Some(after) = next {
                 let joined = join(sources.iter().map(|journal| page(journal, after, size)).collect());
                 next = joined.next;
-                store.import(joined.entries).expect("the import");
+                store.import(joined.entries.into_iter().flat_map(|entry| [entry.clone(), entry])).expect("the import");
             }
             assert_eq!(store.read(0).expect("the copy").entries, all, "pages of {size}");
         }
