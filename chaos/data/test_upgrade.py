@@ -1,5 +1,6 @@
 """Upgrades two PostgreSQL members from 17 to 18, with each refusal and the rollback."""
 
+import os
 import re
 import shutil
 
@@ -7,7 +8,7 @@ import pytest
 from client import Client
 from cluster import PROGRAMS, Cluster
 from commands import Failed, run, wait_for_answer, wait_for_success
-from machine import PASSWORD, Install, directory
+from machine import PASSWORD, USER, Install, directory
 from workload import Writer, writing
 
 pytestmark = [pytest.mark.engines("postgres"), pytest.mark.rerun_on_timeout]
@@ -50,6 +51,25 @@ def test_stopped():
             member.regent("upgrade", "--undo")
         cluster.install = old
         assert app(cluster.start()).sql(summary) == "20000\t17\t7MB"
+
+
+def test_confirmed_upgrade_leaves_no_old_files_behind_links():
+    old, new = (Install(version, beside=("18", "17")) for version in ("17", "18"))
+    space, wal = directory(), directory() / "wal"
+    with Cluster(1, old, backups=False) as cluster:
+        member = cluster.start().first
+        member.admin().sql(f"CREATE TABLESPACE fast LOCATION '{space}'; CREATE TABLE t TABLESPACE fast AS SELECT 7 AS n")
+        cluster.stop()
+        (member.data / "pg_wal").rename(wal)
+        (member.data / "pg_wal").symlink_to(wal)
+        os.lchown(member.data / "pg_wal", USER, USER)
+        assert f"on the data volume, not in {wal}" in member.regent("upgrade", TO_18)
+        cluster.install = new
+        cluster.start()
+        assert any(space.iterdir()) and any(wal.iterdir())
+        member.regent("upgrade", "--done")
+        assert [*space.iterdir(), *wal.iterdir()] == []
+        assert member.admin().sql("SELECT n FROM t") == "7"
 
 
 def roll_to_the_new_image(cluster):

@@ -30,11 +30,13 @@ use crate::error::Error;
 use crate::files::{remove, sync_dir, sync_volume, write_durably};
 use crate::protocol::ExternalDir;
 
+mod linked;
 mod tablespaces;
 mod trees;
 mod wal;
 
 pub use crate::compat::external_dirs::*;
+pub use linked::remove_linked_files;
 use regent_sys::fs;
 pub use tablespaces::{ORIGINAL_LOCATIONS, original_locations, prepare_tablespaces, relink};
 use trees::{copy, create_dir, list_matching, remove_any};
@@ -147,14 +149,15 @@ pub fn remove_old(data: &Path) -> Result<(), Error> {
     remove(&file)
 }
 
-/// The operator's keyring configuration in a MySQL data directory. A clone does not include it.
-const KEYRING_FILES: [&str; 2] = ["mysqld.my", "component_*.cnf"];
+/// The files in a MySQL data directory that belong to the member: its keyring configuration and its `SET PERSIST` values. A clone
+/// or a backup does not include them.
+const MEMBER_FILES: [&str; 3] = ["mysqld.my", "component_*.cnf", crate::persisted::FILE];
 
-/// Copies the keyring configuration from `data` to the clone that will replace it.
-pub(crate) fn copy_keyring(data: &Path, new: &Path) -> Result<(), Error> {
+/// Copies the [`MEMBER_FILES`] that `new` lacks.
+pub(crate) fn copy_member_files(data: &Path, new: &Path) -> Result<(), Error> {
     let meta = fs::metadata(new).map_err(Error::path("inspect", new))?;
     let owner = account((meta.uid(), meta.gid()));
-    for name in list_matching(data, &KEYRING_FILES.map(str::to_owned))? {
+    for name in list_matching(data, &MEMBER_FILES.map(str::to_owned))? {
         if !new.join(&name).exists() {
             copy(&data.join(&name), &new.join(&name), &owner)?;
         }

@@ -11,7 +11,7 @@ use regent_sys::fs;
 use serde_json::Value;
 
 /// In the data directory.
-const FILE: &str = "mysqld-auto.cnf";
+pub(crate) const FILE: &str = "mysqld-auto.cnf";
 
 /// Returns the command-line arguments for the parameters persisted in `data_dir`, and an optional warning. Names in `managed` are
 /// left out. A trailing `*` matches any suffix.

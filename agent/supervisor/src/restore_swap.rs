@@ -52,6 +52,9 @@ pub(crate) fn swap_in(
         if exists(&old)? {
             return Err(Error::Refused(format!("{} already exists: `regentctl restore --done` removes it", old.display())));
         }
+        if use_restored {
+            crate::external_dirs::copy_member_files(data, &next)?;
+        }
         rename(data, &old)?;
         sync_dir(options.data_parent())?;
     }

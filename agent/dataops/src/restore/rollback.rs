@@ -136,6 +136,7 @@ impl RollbackData {
         if let Some(retained) = rollback.retained_dirs().into_iter().find(|retained| !resumes && retained.exists()) {
             bail!(pending_restore_error(&retained));
         }
+        warn_of_wal_link(&rollback.data_dir);
         Ok(rollback)
     }
 
@@ -155,7 +156,6 @@ impl RollbackData {
     /// Renames both directories to `<name>.before`, and sets the files outside the data directory aside too. The agent directory
     /// moves first: without it, this member no longer belongs to the old cluster.
     pub(crate) fn set_aside(&self) -> anyhow::Result<()> {
-        warn_of_wal_link(&self.data_dir);
         let [data, directory] = self.retained_dirs();
         for (from, to) in [(&self.agent_dir, &directory), (&self.data_dir, &data)] {
             if to.exists() {
@@ -212,7 +212,7 @@ impl RollbackData {
             remove(trash)?;
             rename(retained, trash)?;
         }
-        self.external_dirs.remove_retained()?;
+        self.external_dirs.remove_retained(&trash[0])?;
         trash.iter().try_for_each(|trash| remove(trash))
     }
 }

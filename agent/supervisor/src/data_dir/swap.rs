@@ -104,12 +104,12 @@ pub(crate) fn swap_in(options: &Options) -> Result<RpcReply, Error> {
     if !exists(&options.sibling(SWAP))?
         && let Some(reason) = external_dirs::keep_wal_link(data, options.root.as_deref(), &new)?
     {
-        eprintln!("regent-supervisor: pg_wal is no longer a link, so the WAL is now on the data volume: {reason}");
+        eprintln!("regent-supervisor: the WAL is now on the data volume, and the old WAL stays where pg_wal linked to: {reason}");
     }
     sync_volume(&new)?;
     write_durably(&options.sibling(SWAP), "the copy in .new is complete\n", None)?;
     if exists(data)? {
-        external_dirs::copy_keyring(data, &new)?;
+        external_dirs::copy_member_files(data, &new)?;
         external_dirs::remove_old(data)?;
         remove_tree(&old)?;
         rename(data, &old)?;

@@ -97,7 +97,7 @@ pub(super) fn move_to_old(dir: &Path, name: &str, owner: &Account) -> Result<(),
     sync_dir(&old)
 }
 
-fn link_targets(data: &Path) -> Result<Vec<PathBuf>, Error> {
+pub(super) fn link_targets(data: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(read_links(&data.join(LINKS_DIR))?.into_iter().map(|(_, to)| to).collect())
 }
 

@@ -15,9 +15,9 @@ use crate::error::Error;
 use crate::files::{remove, sync_dir};
 use crate::protocol::ExternalDir;
 
-const WAL_DIR: &str = "pg_wal";
+pub(super) const WAL_DIR: &str = "pg_wal";
 /// Segments and history files begin with a timeline in hexadecimal. Other files there, such as `lost+found`, are not the server's.
-const FILES: [&str; 3] = ["0*", "archive_status", "summaries"];
+pub(super) const FILES: [&str; 3] = ["0*", "archive_status", "summaries"];
 
 /// Gives the clone in `new` the link that `data` has, and stages its WAL for the next [`super::install`]. If that volume cannot
 /// take the WAL, the clone keeps it, and the reason is returned: a member with its WAL in the wrong place is better than none.

@@ -69,7 +69,13 @@ impl ExternalDirs {
         Ok(())
     }
 
-    pub(super) fn remove_retained(&self) -> anyhow::Result<()> {
+    /// `old` is the pre-restore data directory.
+    pub(super) fn remove_retained(&self, old: &Path) -> anyhow::Result<()> {
+        if let Err(error) =
+            regent_supervisor::external_dirs::remove_linked_files(old, &self.data_dir, self.server_root.as_deref())
+        {
+            println!("  WARNING  remove the old WAL and tablespaces outside the data directory by hand: {error}");
+        }
         self.contents()?.iter().try_for_each(|(dir, _)| remove(&dir.join(RETAINED_DIR)))
     }
 }
