@@ -7,7 +7,7 @@ use super::as_owner::{create_role_sql, runs_users_code_sql};
 use super::passwords::verifier;
 use super::session::{Call, Row, Target, identifier, literal};
 use super::sync_rule::skip_login_triggers_sql;
-use crate::error::EngineError;
+use crate::error::{EngineError, Fault};
 use crate::verify::{ACCOUNT, missing_account_error};
 
 /// Matches the names of all these logins.
@@ -79,6 +79,27 @@ impl Login {
             Some("42501") => Some(format!("GRANT CONNECT ON DATABASE {} TO {}", identifier(database), self.name())),
             _ => return Err(refused),
         };
+        self.prepare(admin, database, statements, refused, call).await
+    }
+
+    /// Creates the role if it is missing. A login would find that out too, but the server would log a wrong password.
+    pub(super) async fn create_if_missing(&self, admin: &Target, database: &str, call: Call) -> Result<(), EngineError> {
+        let found = admin.connect(call).await?.rows(&format!("SELECT 1 FROM pg_roles WHERE rolname = '{}'", self.name())).await?;
+        if !found.is_empty() {
+            return Ok(());
+        }
+        self.prepare(admin, database, None, call.error(Fault::Refused, format!("there is no role {}", self.name())), call).await
+    }
+
+    /// Runs `statements`, or else creates the role.
+    async fn prepare(
+        &self,
+        admin: &Target,
+        database: &str,
+        statements: Option<String>,
+        refused: EngineError,
+        call: Call,
+    ) -> Result<(), EngineError> {
         let mut session = admin.connect(call).await?;
         if session.row("SELECT pg_is_in_recovery() AS standby").await?.flag("standby") {
             return Err(missing_account_error(&refused));

@@ -2,6 +2,7 @@
 //! `ctid`, and each row is hashed with its `ctid` and `xmin`. This needs no key or collation, and a row that is updated and then
 //! set back to its old values gets a different hash.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -65,6 +66,8 @@ pub(super) struct Reader {
     cached: Arc<Mutex<Option<Connection>>>,
     /// Server time spent on the current scan. It excludes the agent's own cost of logging in.
     server_time_us: AtomicU64,
+    /// The names of the logins that were seen to exist.
+    known_logins: Mutex<BTreeSet<String>>,
 }
 
 struct Connection {
@@ -100,7 +103,12 @@ impl Layout {
 impl Reader {
     /// `target`: the agent's own account.
     pub(super) fn new(target: Target) -> Self {
-        Self { target: with_scan_settings(target), cached: Arc::default(), server_time_us: AtomicU64::new(0) }
+        Self {
+            target: with_scan_settings(target),
+            cached: Arc::default(),
+            server_time_us: AtomicU64::new(0),
+            known_logins: Mutex::default(),
+        }
     }
 
     async fn connect(&self, call: Call, access: Access<'_>) -> Result<Connection, EngineError> {
@@ -120,6 +128,10 @@ impl Reader {
     }
 
     async fn connect_read_only(&self, call: Call, database: &str, login: &Login) -> Result<PersistentConnection, EngineError> {
+        if !self.known_logins.lock().await.contains(&login.name()) {
+            login.create_if_missing(&self.target, database, call).await?;
+            self.known_logins.lock().await.insert(login.name());
+        }
         // Allow two repairs: one to create the role, and one to grant it `CONNECT`.
         let mut repairs = 0..2;
         loop {
