@@ -11,7 +11,7 @@ from cluster import SECRET
 from commands import run, wait_for, wait_for_answer
 from host_cluster import ClusterWithBackups, started
 from machine import USER, directory
-from test_interrupted import backups, is_backup, replica_of
+from test_interrupted import ROWS, backups, is_backup, now, replica_of
 from test_repair import UNREPLAYABLE
 
 
@@ -44,6 +44,26 @@ def test_wal_stays_on_its_own_volume(cluster):
     assert link.readlink() == wal
     plan = wait_for("the plan", lambda: cluster.ctl("restore", "--latest", "--member", replica.name, "--dry-run"))
     assert f"on the data volume, not in {wal}" in plan
+
+
+@pytest.mark.engines("mysql")
+def test_persisted_parameters_outlast_a_reclone_and_a_restore(cluster):
+    replica = replica_of(cluster)
+    cluster.admin_sql(replica, "SET PERSIST long_query_time = 3")
+    cluster.ctl("reclone", replica.name, "--force", "--yes")
+    cluster.ctl("operations", "follow")
+    cluster.wait_healthy()
+    wait_for("the restore", lambda: cluster.ctl("restore", "--latest", "--member", replica.name, "--yes"))
+    cluster.wait_healthy()
+    values = {host: float(cluster.client(host).sql("SELECT @@long_query_time")) for host in cluster.hosts}
+    assert [host for host, value in values.items() if value == 3] == [replica]
+
+
+@pytest.mark.engines("postgres")
+def test_first_consistency_check_logs_no_failed_login():
+    with started(3) as cluster:
+        wait_for("a check", lambda: cluster.ctl("verify", "--wait=2m"))
+        assert [host.name for host in cluster.hosts if "authentication failed" in (host.home / "log").read_text()] == []
 
 
 @pytest.mark.engines("mysql", "mariadb")
@@ -80,6 +100,33 @@ def test_due_backup_is_not_repeated_when_another_member_takes_over_the_backups()
         assert wait_for("its decision", lambda: [text for text in decisions if text in log.read_text()]) == [decisions[0]]
         os.kill(backup, signal.SIGCONT)
         assert len(wait_for("the first backup", lambda: backups(cluster))) == 1
+
+
+def test_replica_uploads_what_a_promoted_clone_lacks_after_an_outage_of_the_repository(cluster):
+    primary, clone = cluster.wait_healthy(), replica_of(cluster)
+    cluster.bucket.mode = "Unavailable"
+    cluster.client(primary).sql("INSERT INTO written VALUES (1)")
+    before_clone = now()
+    cluster.client(primary).sql("INSERT INTO written VALUES (2)")
+    cluster.ctl("reclone", clone.name, "--force", "--yes")
+    cluster.ctl("operations", "follow")
+    cluster.client(cluster.wait_healthy()).sql("INSERT INTO written VALUES (3)")
+    primary.kill("archiver")
+    cluster.ctl("switchover", "--force", "--yes", "--to", clone.name)
+    cluster.client(cluster.wait_healthy()).sql("INSERT INTO written VALUES (4)")
+    cluster.bucket.mode = "Healthy"
+    wait_for("the clone's archiver", lambda: "[ArchiveCatchingUp]" in (clone.home / "log").read_text())
+    wait_for("the status", lambda: cluster.ctl("backup", "status"))
+    cluster.client(clone).sql("INSERT INTO written VALUES (5)")
+    after_clone = now()
+    cluster.client(clone).sql("INSERT INTO written VALUES (6)")
+    assert len(backups(cluster)) == 1
+    for target, rows in ((after_clone, "12345"), (before_clone, "1")):
+        wait_for("the restore", lambda at=target: cluster.ctl("restore", "--at", at, "--member", clone.name, "--yes"))
+        assert cluster.client(cluster.wait_healthy()).lines(ROWS) == list(rows)
+        cluster.ctl("restore", "--undo", "--yes")
+        cluster.wait_healthy()
+        cluster.ctl("restore", "--done", "--yes")
 
 
 def test_new_journal_has_the_requests_that_each_older_member_answered():

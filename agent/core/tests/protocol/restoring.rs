@@ -259,3 +259,14 @@ fn member_is_recloned_if_its_pre_restore_data_are_missing() {
     b.order(follow(ballot(9, 1), Epoch(2), C));
     assert!(b.member.report(clock_at(99)).wants_reclone);
 }
+
+#[test]
+fn data_predate_a_restore_or_rollback_until_they_are_replaced() {
+    // The incarnation and the count of restores in the record, then the incarnation and the last rollback of the cluster.
+    let cases = [((0, 0), (0, 0)), ((0, 0), (1, 0)), ((1, 1), (1, 0)), ((0, 1), (0, 2)), ((0, 2), (0, 2))];
+    let predates = cases.map(|((life, lives), cluster)| {
+        let state = ClusterState { life: cluster.0, rolled_back: cluster.1, ..served_by(C) };
+        former_primary(Record { life, lives, ..Record::default() }, &state).member.data_predate_restore()
+    });
+    assert_eq!(predates, [false, true, false, true, false]);
+}

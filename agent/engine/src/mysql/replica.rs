@@ -196,17 +196,10 @@ impl Mysql {
         let sql = "SELECT @@GLOBAL.gtid_executed AS executed, @@GLOBAL.gtid_purged AS purged, @@GLOBAL.server_uuid AS uuid";
         let row = match target.connect(call).await {
             Ok(mut primary) => primary.row(call, sql).await?.unwrap_or_default(),
-            // The primary is in offline mode, because it is still being promoted.
-            Err(failed) if failed.number == 3032 => {
-                return Err(call.error(
-                    Fault::Refused,
-                    "the primary is not writable yet, and its last report lacks transactions that this server has",
-                ));
+            Err(failed) => {
+                let refusal = passing_refusal(failed.number, upstream.member.is_source());
+                return Err(refusal.map_or_else(|| failed.into(), |reason| call.error(Fault::Refused, reason)));
             }
-            Err(failed) if failed.number == super::passwords::ACCOUNT_LOCKED && !upstream.member.is_source() => {
-                return Err(call.error(Fault::Refused, "the primary admits this member again once it has left the sync set"));
-            }
-            Err(failed) => return Err(failed.into()),
         };
         let errant = errant_gtids(&local.minus(&parse_gtids(row.text("executed"), call)?), row.text("uuid"));
         if errant.count() > 0 && (upstream.member.is_source() || !self.are_harmless(&errant, call).await?) {
@@ -423,12 +416,31 @@ impl Mysql {
     }
 }
 
+/// Why a primary refuses a replica's login for a while, by the error's number.
+fn passing_refusal(number: u16, is_source: bool) -> Option<&'static str> {
+    match number {
+        // The primary is in offline mode, because it is still being promoted.
+        3032 => Some("the primary is not writable yet, and its last report lacks transactions that this server has"),
+        super::passwords::ACCOUNT_LOCKED if !is_source => {
+            Some("the primary admits this member again once it has left the sync set")
+        }
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const A: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
     const B: &str = "4f22fa47-71ca-11e1-9e33-c80aa9429562";
+
+    #[test]
+    fn only_a_member_locks_a_replica_out_on_purpose() {
+        let is_passing =
+            [(3118, false), (3118, true), (1045, false)].map(|(number, is_source)| passing_refusal(number, is_source).is_some());
+        assert_eq!(is_passing, [true, false, false]);
+    }
 
     #[test]
     fn primarys_own_uncommitted_transactions_are_not_errant() {

@@ -104,7 +104,7 @@ impl Runtime {
         let metric_op = op.clone();
         let mount_guard = (op == member::Op::Start).then(|| MountGuard::new(&self.config, &shared));
         spawn(async move {
-            let outcome = executor.run(op, exited, superseded).await;
+            let outcome = executor.run(op, &name, exited, superseded).await;
             let elapsed = clock::now().at_least_since(started);
             let ok = !matches!(outcome, member::OpOutcome::Failed { .. });
             let refused = matches!(outcome, member::OpOutcome::Failed { refused: true, .. });

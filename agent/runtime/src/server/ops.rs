@@ -77,8 +77,8 @@ pub(crate) fn label(op: &Op, name_of: impl Fn(MemberId) -> String) -> String {
 impl Executor {
     /// Runs one operation, and ends early if the server exits. Once `superseded` is cancelled, it stops waiting for the primary,
     /// because a failover must not queue behind a request to a dead primary.
-    pub(crate) async fn run(self, op: Op, exited: CancellationToken, superseded: CancellationToken) -> OpOutcome {
-        let (label, name) = (label(&op, |member| self.shared.name_of(member)), op.name());
+    pub(crate) async fn run(self, op: Op, label: &str, exited: CancellationToken, superseded: CancellationToken) -> OpOutcome {
+        let name = op.name();
         let needs_server =
             !matches!(op, Op::Reclone { .. } | Op::TakeIn { .. } | Op::Initialise | Op::EndRecovery | Op::Stop | Op::Demote);
         if matches!(op, Op::Start | Op::Initialise | Op::Reclone { .. } | Op::TakeIn { .. }) {
