@@ -3,7 +3,7 @@
 import json
 import os
 import signal
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -118,6 +118,17 @@ def test_a_refused_switchover_cuts_nobody(cluster, proxy):
     # The member reports the refusal until its next demotion.
     cluster.ctl("switchover", "--yes", "--to", target.name)
     assert sessions[0].sql(f"SELECT {SERVER_PORT}, {TENANT}") == [(target.ports["database"], "a")]
+
+
+@pytest.mark.engines("mariadb")
+def test_a_refused_switchover_cuts_nobody_if_no_agent_can_list_the_stored_programs(cluster, proxy):
+    session = Session(proxy.port, "SELECT count(*) FROM log")
+    with ExitStack() as locks:
+        for member in cluster.members:
+            locks.enter_context(member.admin().connected())("LOCK TABLES mysql.proc WRITE")
+        assert try_switchover(cluster, "--force")
+        assert session.sql(f"SELECT {SERVER_ID} FROM (SELECT count(*) FROM log) counted") == [(session.first_id,)]
+    assert "Cannot list stored programs" in proxy.log.read_text()
 
 
 def test_a_crash_fails_open_work_and_replays_nothing(cluster, proxy):

@@ -202,7 +202,12 @@ impl Protocol for Mysql {
         let idle_since = relay.activity.since.max(self.connected_at);
         // The shared list may be older than a program that this session has created.
         let needs_own_list = self.tracker.ledger.has_defined_program;
-        self.program_lookup = Some(if needs_own_list { Lookup::default() } else { Lookup::start(&self.shared, round) });
+        let lookup = Lookup::start(&self.shared, round);
+        if lookup.has_failed() {
+            // Before any query overwrites the session's last results, so that it can go on if the switchover is refused.
+            self.tracker.ledger.check_programs(&programs::Programs::Unknown).map_err(Error::Unmovable)?;
+        }
+        self.program_lookup = Some(if needs_own_list { Lookup::default() } else { lookup });
         let mut connection = self.connection(relay);
         // Query the warning count: MariaDB keeps warnings until a statement uses a table, so the last reply may not show them.
         let warnings = connection.query_number("SELECT @@warning_count LIMIT 1").await;

@@ -64,6 +64,10 @@ impl Lookup {
         lookup
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        matches!(self.0.get(), Some(Programs::Unknown))
+    }
+
     pub(super) async fn result(&self, shared: &Shared) -> Programs {
         self.0.get_or_init(|| Programs::fetch(shared)).await.clone()
     }
@@ -76,9 +80,10 @@ pub(crate) async fn prefetch_programs(shared: &Shared, round: u64) {
 
 /// Runs the lookup for a drain that is about to begin.
 pub(crate) async fn prefetch_for_drain(shared: &Shared) {
-    if let (started, listed @ Programs::Listed(_)) = (Instant::now(), Programs::fetch(shared).await) {
-        *lock(&shared.mysql.prefetched_programs) = Some((started, listed));
-    }
+    let (started, programs) = (Instant::now(), Programs::fetch(shared).await);
+    // A list ages from the start of its lookup, and a failure from its end.
+    let at = if matches!(programs, Programs::Unknown) { Instant::now() } else { started };
+    *lock(&shared.mysql.prefetched_programs) = Some((at, programs));
 }
 
 impl Programs {
