@@ -57,3 +57,16 @@ def test_a_scheduled_dump_of_a_replica_loads_without_regent():
         assert "dumps/base/" in error_of(lambda: cluster.primary().regent("repository", "scrub"))
         assert wait_red(cluster, "dumps/base/")["dumps"][0]["unusable"]
         assert len(json.loads(run(*cluster.first.command("dump", "list", "--json"), quiet=True))["dumps"]) >= 1
+
+
+def test_an_export_falls_back_from_a_damaged_dump():
+    with Cluster(1) as cluster:
+        start_with_one_backup(cluster)
+        for table in ("older", "newer"):
+            cluster.db.sql(f"CREATE TABLE {table} (n int PRIMARY KEY)")
+            cluster.first.regent("dump", "create")
+        newest = max(cluster.store.glob("*/*/dumps/*/*/part/*"))
+        newest.write_bytes(bytes(newest.stat().st_size))
+        assert "WARNING: skipping" in cluster.first.regent("dump", "export", f"--output={cluster.home}/dump.sql")
+        sql = (cluster.home / "dump.sql").read_text()
+        assert ("older" in sql, "newer" in sql) == (True, False)

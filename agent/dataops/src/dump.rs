@@ -102,16 +102,27 @@ async fn list(location: &LocationArgs, json: bool) -> anyhow::Result<()> {
 }
 
 async fn export(args: &ExportArgs) -> anyhow::Result<()> {
-    let export = Export::create(args.output.as_deref())?;
-    let location = args.location.open().await?;
-    let dump = select_dump(args, &location).await?;
-    eprintln!("Exporting {}", summary_line(&dump));
-    let (backups, id) = (location.history(&dump.founding), dump.id.parse().map_err(anyhow::Error::msg)?);
-    write_dump(&backups, &id, export.output()?).await?;
-    export.finish()
+    let mut export = Export::create(args.output.as_deref())?;
+    let (location, mut damaged) = (args.location.open().await?, Vec::new());
+    loop {
+        let dump = select_dump(args, &location, &damaged).await?;
+        eprintln!("Exporting {}", summary_line(&dump));
+        let (backups, id) = (location.history(&dump.founding), dump.id.parse().map_err(anyhow::Error::msg)?);
+        let Err(error) = write_dump(&backups, &id, export.output()?).await else { return export.finish() };
+        let Some(damage) = Damage::from_error(&error) else { return Err(error.into()) };
+        let _needs_write_access = backups.record_damage(&damage).await;
+        // What went to standard output cannot be taken back.
+        if args.dump.is_some() || matches!(export, Export::Stdout(_)) || damage.needs_another_key() {
+            return Err(error).with_context(|| format!("cannot export {id} (--dump selects another)"));
+        }
+        eprintln!("WARNING: skipping {id}: {error}");
+        damaged.push(dump.id);
+        export = Export::create(args.output.as_deref())?;
+    }
 }
 
-async fn select_dump(args: &ExportArgs, location: &Location) -> anyhow::Result<BaseStatus> {
+/// `damaged` has the IDs that this export has failed on.
+async fn select_dump(args: &ExportArgs, location: &Location, damaged: &[String]) -> anyhow::Result<BaseStatus> {
     let refusal = |reason: &str| Reason::InvalidRequest.tag(format!("{reason}: see `regent dump list`"));
     let mut all = list_dumps(location, args.backup_history.as_deref()).await?;
     if let Some(id) = &args.dump {
@@ -131,20 +142,16 @@ async fn select_dump(args: &ExportArgs, location: &Location) -> anyhow::Result<B
         all.retain(|dump| dump.founding == current);
         ensure!(is_unique && !all.is_empty(), refusal("there are dumps in other backup histories, so select one with --dump"));
     }
+    all.retain(|dump| !damaged.contains(&dump.id));
     while let Some(dump) = all.pop_if(|dump| !dump.unusable.is_empty()) {
         eprintln!("WARNING: skipping {}", summary_line(&dump));
     }
     all.pop().with_context(|| refusal("there is no usable dump"))
 }
 
-async fn write_dump(backups: &BackupHistory, id: &BaseId, output: std::fs::File) -> anyhow::Result<()> {
+async fn write_dump(backups: &BackupHistory, id: &BaseId, output: std::fs::File) -> Result<(), regent_archive::Error> {
     let report = ProgressReport::new("exporting the dump");
-    let exported = backups.dumps().export(id, tokio::fs::File::from_std(output), &|progress| report.update(progress)).await;
-    if let Some(damage) = exported.as_ref().err().and_then(Damage::from_error) {
-        let _needs_write_access = backups.record_damage(&damage).await;
-        return exported.with_context(|| format!("cannot export {id} (--dump selects another)"));
-    }
-    exported?;
+    backups.dumps().export(id, tokio::fs::File::from_std(output), &|progress| report.update(progress)).await?;
     report.done("complete");
     Ok(())
 }
