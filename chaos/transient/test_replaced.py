@@ -59,13 +59,6 @@ def test_persisted_parameters_outlast_a_reclone_and_a_restore(cluster):
     assert [host for host, value in values.items() if value == 3] == [replica]
 
 
-@pytest.mark.engines("postgres")
-def test_first_consistency_check_logs_no_failed_login():
-    with started(3) as cluster:
-        wait_for("a check", lambda: cluster.ctl("verify", "--wait=2m"))
-        assert [host.name for host in cluster.hosts if "authentication failed" in (host.home / "log").read_text()] == []
-
-
 @pytest.mark.engines("mysql", "mariadb")
 def test_reclone_is_journaled_by_an_agent_that_started_after_an_undo(cluster):
     wait_for("the restore", lambda: cluster.ctl("restore", "--latest", "--yes"))

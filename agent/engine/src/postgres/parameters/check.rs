@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use regent_core::{EngineKind, server_settings};
 
 use crate::client_rules::ClientRules;
-use crate::postgres::session::Call;
+use crate::postgres::session::{Call, SessionGuard, literal};
 use crate::postgres::{Postgres, settings};
 use crate::traits::{ParameterCheck, Parameters};
 use crate::{EngineError, Host, server_check};
@@ -18,6 +18,14 @@ const EXPECTED_ERRORS: [&str; 2] = ["required WAL directory", "\"shared_memory_s
 /// The prefixes under which this server's extensions have, or may get, parameters.
 const EXTENSIONS: &str = "SELECT lower(split_part(name, '.', 1)) AS name FROM pg_settings WHERE name LIKE '%.%' \
     UNION SELECT regexp_replace(file, '^(lib)?(.*)[.]so$', '\\2') FROM pg_config, pg_ls_dir(setting, true, false) file WHERE name = 'PKGLIBDIR'";
+/// The parameters of the loaded extensions.
+const EXTENSION_PARAMETERS: &str = "SELECT lower(name) AS name FROM pg_settings WHERE name LIKE '%.%'";
+/// These name database objects.
+const OBJECT_NAMES: [&str; 4] =
+    ["default_table_access_method", "default_tablespace", "default_text_search_config", "temp_tablespaces"];
+const DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY datistemplate";
+/// With more databases, an object that is in none of these is accepted.
+const DATABASES_MAX: usize = 20;
 
 impl Postgres {
     pub(super) async fn check_parameters(
@@ -47,9 +55,47 @@ impl Postgres {
             let is_known = |prefix: &str| extensions.iter().any(|row| row.text("name") == prefix);
             let is_of_extension = |name: &&String| name.split_once('.').is_some_and(|(prefix, _)| is_known(prefix));
             check.unlisted = changed.iter().filter(is_of_extension).cloned().collect();
+            let assigned = || parameters.iter().filter(|(name, _)| changed.contains(*name));
+            // Other libraries, or other versions of them, may bring the parameter.
+            if check.errors.is_empty() && !changed.contains(LIBRARY_LISTS[0]) {
+                let defined = session.rows(EXTENSION_PARAMETERS).await?;
+                let defined = defined.iter().map(|row| row.text("name")).collect();
+                check.errors.extend(assigned().filter_map(|(name, _)| misspelling(name, &defined)));
+            }
+            for (name, value) in assigned().filter(|(name, _)| OBJECT_NAMES.contains(&name.as_str())) {
+                check.errors.extend(self.missing_object(&mut session, (name, value), call).await?);
+            }
         }
         Ok(check)
     }
+
+    /// The server's error if no database has the object that a parameter names. It checks that only in a session.
+    async fn missing_object(
+        &self,
+        session: &mut SessionGuard<'_>,
+        (name, value): (&str, &str),
+        call: Call,
+    ) -> Result<Option<String>, EngineError> {
+        let (sql, mut refusal) = (format!("SELECT set_config({}, {}, true)", literal(name), literal(value)), None);
+        let databases = session.rows(DATABASES).await?;
+        for database in databases.iter().take(DATABASES_MAX) {
+            let target = self.status.target().clone().in_database(database.text("datname"));
+            match target.connect(call).await?.run(&sql).await {
+                Err(error) if matches!(error.sqlstate(), Some("22023" | "42704")) => {
+                    refusal = Some(format!("{name}: {}", error.detail))
+                }
+                accepted => return accepted.map(|()| None),
+            }
+        }
+        Ok(refusal.filter(|_| databases.len() <= DATABASES_MAX))
+    }
+}
+
+/// The server refuses such a name itself only if the extension has reserved its prefix, which pg_cron has not.
+fn misspelling(name: &str, defined: &BTreeSet<&str>) -> Option<String> {
+    let (prefix, _) = name.split_once('.')?;
+    let is_loaded = defined.iter().any(|other| other.split_once('.').is_some_and(|(other, _)| other == prefix));
+    (is_loaded && !defined.contains(name)).then(|| format!("{name}: the extension has no such parameter"))
 }
 
 fn options(parameters: &Parameters) -> Vec<String> {
@@ -121,6 +167,13 @@ mod tests {
             FATAL:  required WAL directory \"pg_wal\" does not exist\nserver exit code 1\n";
         assert_eq!(parse(output, &["cron.hots".to_owned()].into()).errors.len(), 1);
         assert!(parse(output, &["work_mem".to_owned()].into()).errors.is_empty());
+    }
+
+    #[test]
+    fn only_a_loaded_extension_shows_a_misspelling() {
+        let is_refused =
+            ["cron.host", "cron.hots", "app.tenant", "work_mem"].map(|name| misspelling(name, &["cron.host"].into()).is_some());
+        assert_eq!(is_refused, [false, true, false, false]);
     }
 
     #[test]
