@@ -110,7 +110,6 @@ impl Coordinator {
             self.reports.iter().filter(|(id, _)| is_eligible(id)).min_by_key(|(id, last)| (now.at_least_since(last.at), **id));
         if let Some(to) = newest.map(|(id, _)| *id) {
             self.leadership_transfer_sent_at = Some(now);
-            self.log(format!("transferring Raft leadership to {to}: this member is primary"));
             self.outputs.push_back(Output::Transfer { to });
         }
     }

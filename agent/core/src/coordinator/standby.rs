@@ -152,7 +152,6 @@ impl Coordinator {
         let target = self.state.active_databases().map(|(id, _)| id).find(|id| self.fresh_report(now, *id).is_some());
         if let Some(to) = target {
             self.leadership_transfer_sent_at = Some(now);
-            self.log(format!("transferring Raft leadership to {to}: a witness cannot connect to the source server"));
             self.outputs.push_back(Output::Transfer { to });
         }
     }

@@ -8,6 +8,7 @@ use pem::{EncodeConfig, LineEnding, Pem};
 use regent_core::{EngineKind, ServerTls};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -37,9 +38,11 @@ impl ServerChain {
         }
         let name = ServerName::try_from("regent-server").map_err(io::Error::other)?;
         let config = client_config(TrustPolicy::Any).map_err(io::Error::other)?;
-        let stream = TlsConnector::from(config).connect(name, stream).await?;
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        Ok(Self { chain: chain.to_vec() })
+        let mut stream = TlsConnector::from(config).connect(name, stream).await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        // PostgreSQL logs an error for a connection that ends without a TLS closure.
+        let _closed = stream.shutdown().await;
+        Ok(Self { chain })
     }
 
     /// The TLS identity to publish to other members, which reach the server at `host`.

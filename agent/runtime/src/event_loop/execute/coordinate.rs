@@ -51,7 +51,10 @@ impl Runtime {
                     shared.send(to_event(coordinator::Input::Proposed { id, applied })).await;
                 });
             }
+            // Of two members only the first votes, and it stays the leader.
+            coordinator::Output::Transfer { .. } if shared.consensus().voters().sole_voter().is_some() => {}
             coordinator::Output::Transfer { to } => {
+                tracing::info!(term, to = %shared.name_of(to), "Moving the Raft leadership off a primary or a standby's witness");
                 spawn(async move {
                     if let Err(error) = shared.consensus().transfer_leadership(to, shared.deadline(PROPOSE_TIMEOUT)).await {
                         tracing::info!(to = %shared.name_of(to), %error, "Cannot transfer the Raft leadership");
