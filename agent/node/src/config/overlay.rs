@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use regent_core::configuration::{Values, secret_id};
 use regent_core::server_settings::{canonical_name, variable_name};
+use regent_core::settings::InitialSettings;
 use regent_engine::traits::Parameters;
 use serde_json::{Value, json};
 
@@ -111,7 +112,7 @@ impl Config {
         if backup["store"].is_null() {
             return if self.witness { Ok(()) } else { Err("backup.store is required".to_owned()) };
         }
-        self.backup = serde_json::from_value(backup).map_err(|error| format!("backup: {error}"))?;
+        self.backup = serde_json::from_value(backup).map_err(|error| format!("backup: {}", InitialSettings::explain(&error)))?;
         Ok(())
     }
 

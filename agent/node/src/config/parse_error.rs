@@ -2,6 +2,8 @@
 
 /// Invisible or space-like characters that come from word processors and web pages.
 const SPACE_LOOKALIKES: [char; 7] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{feff}'];
+/// The parser names these types of Rust in its errors.
+const NUMBER_TYPES: [&str; 5] = ["u8", "u16", "u32", "u64", "usize"];
 
 /// A message for the parser's `error` at `line` (1-based) of `text`.
 pub(crate) fn explain(text: &str, line: Option<usize>, error: &str) -> String {
@@ -24,7 +26,9 @@ pub(crate) fn explain(text: &str, line: Option<usize>, error: &str) -> String {
     {
         return format!("line {line}: `{key}` has no value: set one, or remove the line");
     }
-    error.to_owned()
+    NUMBER_TYPES
+        .iter()
+        .fold(error.to_owned(), |text, name| text.replace(&format!("invalid {name}"), "expected a whole number in range"))
 }
 
 /// Finds a `key:` that is followed by nothing but a comment. In a flow mapping, returns the last such key.
@@ -57,6 +61,12 @@ mod tests {
         for (line, key) in [("cluster:", "cluster"), ("  name:   # later", "name"), ("member: { id: 1, name: }", "name")] {
             assert!(explain(line, Some(1), null).contains(&format!("`{key}` has no value")), "{}", explain(line, Some(1), null));
         }
+    }
+
+    #[test]
+    fn wrong_number_is_reported_without_the_name_of_its_type() {
+        let error = serde_saphyr::from_str::<u16>("70000").unwrap_err().to_string();
+        assert!(explain("70000", None, &error).contains("expected a whole number in range"), "{error}");
     }
 
     #[test]
