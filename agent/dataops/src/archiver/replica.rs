@@ -41,10 +41,10 @@ impl Archiver {
         }
     }
 
-    /// How long a new primary waits for each upload of a replica: for three of their polls.
+    /// How long a new primary waits for each upload of a replica, which polls only between its rounds.
     pub(super) fn replica_timeout(&self, view: &ClusterView) -> Duration {
         let has_replicas = view.members.iter().filter(|member| !member.database_address.is_empty()).count() > 1;
-        if has_replicas { 3 * (PRIMARY_POLL_INTERVAL + Duration::from_secs(self.backup.interval_s)) } else { Duration::ZERO }
+        if has_replicas { 3 * PRIMARY_POLL_INTERVAL + Duration::from_secs(self.backup.interval_s) } else { Duration::ZERO }
     }
 
     async fn upload_for_primary(&mut self, view: &ClusterView, primary_agent: &Agent) -> anyhow::Result<()> {
