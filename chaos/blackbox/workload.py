@@ -102,6 +102,10 @@ class Session:
         self.answers.append((line, time.monotonic()))
 
 
+# How many numbers a writer may have used beyond its last acknowledged one.
+_UNSEEN_ROWS_MAX = 500_000
+
+
 class Writer(Session):
     """Commits up to 50 transactions a second. Each inserts the next number into `written`, and changes rows of `balances`."""
 
@@ -112,6 +116,8 @@ class Writer(Session):
         """Writers that share a record also share its hot rows. Start them one after another."""
         super().__init__(client, self._transactions(first), pause)
         self.record = record or Record()
+        # With a record of its own, it need not read the rows of the hundreds of writers in a long run.
+        self._first = None if record else first
         self._pending: Change | None = None
         self._reported = 0
 
@@ -140,7 +146,8 @@ class Writer(Session):
         """Requires every row that was acknowledged so far, and the values that follow from the record."""
         acknowledged, now = {int(row) for row, _ in self.answers}, time.time()
         assert acknowledged, "no write was acknowledged, so nothing can be checked"
-        numbers, rows = _read_rows(sql, self.record)
+        is_own = f"n BETWEEN {self._first} AND {max(acknowledged) + _UNSEEN_ROWS_MAX}" if self._first else "true"
+        numbers, rows = _read_rows(sql, self.record, is_own)
         lost = compare_rows(acknowledged, numbers).lost
         assert not lost, f"{len(lost)} of {len(acknowledged)} acknowledged rows are lost"
         self.record.check(numbers, rows, {}, now)
@@ -206,10 +213,10 @@ def _integers(output: str) -> list[int]:
     return [int(value) for value in re.split(r"[\s|]+", output) if value]
 
 
-def _read_rows(sql: Sql, record: Record) -> tuple[set[int], Rows]:
+def _read_rows(sql: Sql, record: Record, condition: str = "true") -> tuple[set[int], Rows]:
     """One statement reads both tables at one point in time, even while writers run."""
     balances = f"SELECT 1, id, digest, balance FROM balances WHERE record = {record.id}"
-    values = _integers(sql(f"SELECT 0, n, 0, 0 FROM written UNION ALL {balances}"))
+    values = _integers(sql(f"SELECT 0, n, 0, 0 FROM written WHERE {condition} UNION ALL {balances}"))
     found = [values[start : start + 4] for start in range(0, len(values), 4)]
     numbers = {key for is_balance, key, *_ in found if not is_balance}
     return numbers, {key: Row(*row) for is_balance, key, *row in found if is_balance}
