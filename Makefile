@@ -18,7 +18,7 @@ NAME    ?=
 export BUILD ?= fast
 demo up down restore-demo build-demo console-demo install-demo: BUILD = demo
 check reference test test-all test-unit test-engines test-versions test-kube test-charts patience fuzz: BUILD = dev
-build bench load sessions warming-bench proxy-bench backup-bench retention-bench restore-measure: BUILD = release
+build bench load sessions cost-bench warming-bench proxy-bench backup-bench retention-bench restore-measure: BUILD = release
 
 BUILT = $(shell BUILD=$(BUILD) chaos/cargo.sh --built)
 CHAOS = $(BUILT)/regent-chaos
@@ -92,6 +92,9 @@ PROXY_BUILD = $(if $(REGENT_BIN),,build-programs)
 maintenance-demo: ROUNDS = 100
 maintenance-demo: $(PROXY_BUILD) ## show 0 application errors through `regent proxy` in ROUNDS=100 switchovers and a rolling restart (root)
 	@$(PROXY_SUITE) test_maintenance.py test_patterns.py $(ARGS)
+
+cost-bench: $(PROXY_BUILD) ## compare ENGINE with plain replication under CPU quotas and 2 ms round trips, at a fixed rate (root; 8 min)
+	@REGENT_BIN='$(REGENT)' ROUNDS=$(ROUNDS) REPORT='$(REPORT)' benches/cost/run.sh $(ENGINE) $(ARGS)
 
 warming-bench: $(PROXY_BUILD) ## measure the throughput around a switchover and a crash, with cache warming on and off (root; 10 min)
 	@REGENT_BIN='$(REGENT)' REPORT='$(REPORT)' benches/warming/run.sh $(ENGINE) $(ARGS)

@@ -5,12 +5,12 @@ cd "$(dirname "$0")"
 cache=$(./install.sh java python go lint)
 tools=$cache/lint
 
-shellcheck ./*.sh ../emulators/install.sh ../../benches/warming/run.sh
+shellcheck ./*.sh ../emulators/install.sh ../../benches/{cost,warming}/run.sh
 
 "$tools/venv/bin/ruff" format --quiet --no-cache --config lint/ruff.toml --diff python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference,transient}
 "$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference,transient}
 "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --python-executable "$cache/python/venv/bin/python" python
-for suite in ../{blackbox,compat,console,data,manual,pods,reference,transient} ../../benches/{backup,retention,warming}; do
+for suite in ../{blackbox,compat,console,data,manual,pods,reference,transient} ../../benches/{backup,cost,retention,warming}; do
   MYPYPATH=../blackbox:../compat:../data:../console:../transient "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' "$suite"
 done
 drivers=("$cache"/python/venv/lib/python*/site-packages)

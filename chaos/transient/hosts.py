@@ -207,8 +207,8 @@ class Host:
             self.start(name)
 
     @contextmanager
-    def cpu(self) -> Iterator[None]:
-        with self._limit("cpu", "cfs_quota_us", "50000", "-1"):
+    def cpu(self, percent: int = 50) -> Iterator[None]:
+        with self._limit("cpu", "cfs_quota_us", str(1000 * percent), "-1"):
             yield
 
     @contextmanager
