@@ -23,7 +23,10 @@ pub(super) fn check(
         // A later failover may have discarded some.
         let survived = kept.map_or_else(|| successor.clone(), |later| successor.minus(&successor.minus(&later)));
         let missing = survived.minus(end);
-        if *epoch < last && missing.count() > 0 && !successor.union(base).contains(end) {
+        // The position is from the new primary's first upload, so a target may lie before it.
+        let is_passed =
+            || !successor.union(base).contains(end) || missing.gtids().any(|(source, number)| has(end, source, number + 1));
+        if *epoch < last && missing.count() > 0 && is_passed() {
             let remedy = "restore to a time before that change of primary, or from a later base backup";
             return Err(Error::Invalid(
                 Reason::ArchiveGap.tag(format!("the archive lacks the transactions {missing}: {remedy}")),
@@ -32,6 +35,12 @@ pub(super) fn check(
         kept = Some(survived);
     }
     Ok(())
+}
+
+fn has(set: &GtidSet, source: &str, number: u64) -> bool {
+    let mut single = GtidSet::default();
+    single.insert(source, number, number);
+    set.contains(&single)
 }
 
 #[cfg(test)]
@@ -50,7 +59,7 @@ mod tests {
 
     #[test]
     fn replay_past_a_promotion_needs_all_that_the_new_primary_had() {
-        assert!(!is_complete(&["1-9"], "1-3", "1-6:9-12"));
+        assert!(!is_complete(&["1-9"], "1-3", "1-6:9-12") && !is_complete(&["1-12"], "1-3", "1-6:9"));
         assert!(is_complete(&["1-9"], "1-3", "1-12"));
         assert!(is_complete(&["1-9"], "1-3", "1-7"), "the target is earlier");
         assert!(is_complete(&["1-9", "1-7:20"], "1-3", "1-7:20"), "the next failover discarded 8 and 9");
