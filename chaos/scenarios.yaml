@@ -35,7 +35,7 @@ paths:
   agent/sys/: [privileges/files]
   agent/systemd/: [units, packages/install]
   /migrate/: [adopt, move-in, data/migration]
-  /ship: [transient/replaced]
+  /ship: [transient/recorded]
   /operation: [operations, transient/recorded]
   /declared: [kube-platform/users, kube-platform/restored-accounts]
   /parameters: [operations, kube-parameters, privileges/token]
@@ -129,12 +129,8 @@ rows:
     run: chaos/transient/run.sh $ENGINE test_interrupted.py -s -k 'not (cancelled or outlasts or history)'
   - name: transient/recorded
     needs: [root]
-    seconds: 300
-    run: chaos/transient/run.sh $ENGINE test_interrupted.py -s -k 'cancelled or outlasts or history'
-  - name: transient/replaced
-    needs: [root]
-    seconds: 420
-    run: chaos/transient/run.sh $ENGINE test_replaced.py test_ordinary.py -s
+    seconds: 600
+    run: chaos/transient/run.sh $ENGINE test_interrupted.py test_replaced.py test_ordinary.py -s -k 'cancelled or outlasts or history or not interrupted.py'
   - name: transient/older-agents
     needs: [root]
     engines: [postgres]
