@@ -101,6 +101,8 @@ def test_replica_uploads_what_a_promoted_clone_lacks_after_an_outage_of_the_repo
     cluster.client(primary).sql("INSERT INTO written VALUES (1)")
     before_clone = now()
     cluster.client(primary).sql("INSERT INTO written VALUES (2)")
+    # More than one chunk.
+    cluster.create_big_table()
     cluster.ctl("reclone", clone.name, "--force", "--yes")
     cluster.ctl("operations", "follow")
     cluster.client(cluster.wait_healthy()).sql("INSERT INTO written VALUES (3)")
@@ -114,9 +116,10 @@ def test_replica_uploads_what_a_promoted_clone_lacks_after_an_outage_of_the_repo
     after_clone = now()
     cluster.client(clone).sql("INSERT INTO written VALUES (6)")
     assert len(backups(cluster)) == 1
-    for target, rows in ((after_clone, "12345"), (before_clone, "1")):
+    everything = f"{ROWS}; SELECT count(*) FROM big"
+    for target, query, rows in ((after_clone, everything, [*"12345", "131072"]), (before_clone, ROWS, ["1"])):
         wait_for("the restore", lambda at=target: cluster.ctl("restore", "--at", at, "--member", clone.name, "--yes"))
-        assert cluster.client(cluster.wait_healthy()).lines(ROWS) == list(rows)
+        assert cluster.client(cluster.wait_healthy()).lines(query) == rows
         cluster.ctl("restore", "--undo", "--yes")
         cluster.wait_healthy()
         cluster.ctl("restore", "--done", "--yes")

@@ -160,7 +160,7 @@ impl Shipper {
                 let mut put = self.history.put_piece(piece, object.clone()).await;
                 if let Err(Error::Taken { name, .. }) = &put {
                     let existing = self.history.find_with_envelope(piece.reign, piece.number).await?;
-                    let existing = existing.filter(|(_, envelope)| !envelope.from_replica);
+                    let existing = existing.filter(|(_, envelope)| envelope.from_replica.is_none());
                     if existing.is_some_and(|(existing, _)| run.has_stored || !begin::may_be_retry(piece, &existing)) {
                         put = Err(fork_detection::fork_error(
                             primary,

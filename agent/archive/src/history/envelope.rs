@@ -20,9 +20,17 @@ pub(crate) struct Envelope {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "began")]
     pub(crate) epoch_start: Option<EpochStart>,
-    /// A replica stored the piece from its own log, so the extents say nothing about the primary's files.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) from_replica: bool,
+    /// Set if a replica stored the piece from its own log. The extents then say nothing about the primary's files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) from_replica: Option<ReplicaUpload>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ReplicaUpload {
+    /// The piece may end within a transaction, so only the same upload can continue it.
+    Partial,
+    Last,
 }
 
 #[derive(Serialize)]

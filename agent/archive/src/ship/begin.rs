@@ -19,6 +19,7 @@ use regent_core::position::Position;
 use super::{EpochRun, PrimaryInfo, Shipper, read_error};
 use crate::error::Error;
 use crate::history::blocking;
+use crate::history::envelope::ReplicaUpload;
 use crate::layout::{EpochId, EpochStart, Piece, name};
 use crate::lineage::common_prefix;
 use crate::tail::{Tail, TailError, find_in_binlogs};
@@ -66,9 +67,9 @@ impl Shipper {
             return Ok(ArchiveEnd { new_record: run.epoch_start.clone().filter(|_| is_new), run, open_after: previous_epoch });
         };
         let (piece, envelope) = self.history.find_with_envelope(primary.reign, number).await?.unzip();
-        let from_replica = envelope.is_some_and(|envelope| envelope.from_replica);
+        let from_replica = envelope.and_then(|envelope| envelope.from_replica);
         let run = EpochRun { epoch_start: recorded.cloned(), ..self.resume(primary, number, piece, from_replica).await? };
-        Ok(ArchiveEnd { run, new_record: None, open_after: previous_epoch.filter(|_| from_replica) })
+        Ok(ArchiveEnd { run, new_record: None, open_after: from_replica.and(previous_epoch) })
     }
 
     /// Starts an epoch that has no piece yet.
@@ -114,11 +115,11 @@ impl Shipper {
         primary: &PrimaryInfo,
         number: u64,
         piece: Option<Piece>,
-        from_replica: bool,
+        from_replica: Option<ReplicaUpload>,
     ) -> Result<EpochRun, Error> {
         let last = piece.iter().flat_map(|piece| &piece.extents).rfind(|extent| !extent.file.ends_with(".history")).cloned();
         let (previous_end, complete) = piece.map_or((None, primary.asked), |mut piece| {
-            if from_replica {
+            if from_replica.is_some() {
                 piece.add_ancestors(&primary.held);
             }
             (Some(piece.reaches), piece.complete)
@@ -127,7 +128,8 @@ impl Shipper {
         let start = blocking(move || {
             let begin = |archived| Tail::begin(&data, archived, &position).map(|start| (start.tail, start.gap_end));
             let resumed = match &end {
-                Some((_, archived)) if from_replica => begin(Some(archived)),
+                Some(_) if from_replica == Some(ReplicaUpload::Partial) => begin(None),
+                Some((_, archived)) if from_replica.is_some() => begin(Some(archived)),
                 Some((last, archived)) => Tail::resume(&data, last, archived, &position).map(|tail| (tail, None)),
                 None => Err(TailError::Purged("the end of the archive".to_owned())),
             };

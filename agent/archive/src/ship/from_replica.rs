@@ -3,7 +3,7 @@
 //! ```text
 //!   epoch 4, by m1   ▪ ▪ ▪           m2 is cloned, m1 is lost, m2 is promoted
 //!   epoch 5, by m3         ▫ ▫       from the log of the replica
-//!            by m2             ▪ ▪   from its own log, as soon as that can continue the archive
+//!            by m2             ▪ ▪   from its own log, once the replica has finished
 //! ```
 //!
 //! Of two writers, only one can create the next piece. A replica never continues after a piece of the primary, so a primary that
@@ -19,7 +19,7 @@ use super::begin::ArchiveEnd;
 use super::{PIECE_SIZE, PrimaryInfo, Shipper, elapsed, read_error};
 use crate::error::Error;
 use crate::history::blocking;
-use crate::history::envelope::Envelope;
+use crate::history::envelope::{Envelope, ReplicaUpload};
 use crate::lineage::{common_prefix, has_reached};
 
 /// A new primary's wait for the replicas.
@@ -72,18 +72,23 @@ impl Shipper {
             let mut batch;
             (run, batch) =
                 blocking(move || run.tail.read(&limit, PIECE_SIZE).map(|batch| (run, batch)).map_err(read_error)).await?;
-            if !batch.has_more && run.previous_end.as_ref().is_some_and(|archived| has_reached(archived, &batch.end)) {
-                return Ok(run.next_number - first);
+            let has_progress = run.previous_end.as_ref().is_none_or(|archived| !has_reached(archived, &batch.end));
+            if run.next_number == first && !batch.has_more && !has_progress {
+                return Ok(0);
             }
+            let from_replica = Some(if batch.has_more { ReplicaUpload::Partial } else { ReplicaUpload::Last });
             if !matches!(held, Position::Postgres(_)) {
                 // Members use the same binlog names for different contents.
                 batch.extents.iter_mut().for_each(|extent| extent.file = format!("replica-{first}-{}", extent.file));
             }
             // Only the primary knows up to which time the archive is complete.
             let (piece, envelope, bytes) = run.next_piece(batch, run.archived_until);
-            let (piece, object) = self.history.encode_piece(piece, Envelope { from_replica: true, ..envelope }, bytes).await?;
+            let (piece, object) = self.history.encode_piece(piece, Envelope { from_replica, ..envelope }, bytes).await?;
             self.history.put_piece(&piece, object).await?;
             run.next_number += 1;
+            if from_replica == Some(ReplicaUpload::Last) {
+                return Ok(run.next_number - first);
+            }
         }
     }
 }
@@ -106,7 +111,7 @@ mod tests {
     fn member(history: &BackupHistory, first: u64) -> (tempfile::TempDir, Shipper) {
         let data = tempfile::tempdir().unwrap();
         std::fs::create_dir(data.path().join("pg_wal")).unwrap();
-        for number in first..5 {
+        for number in first..20 {
             std::fs::write(data.path().join(format!("pg_wal/00000001{number:016X}")), vec![0; 1 << 20]).unwrap();
         }
         let mut shipper = Shipper::new(history.clone(), data.path().to_owned());
@@ -166,6 +171,16 @@ mod tests {
         let (_data, mut clone) = member(&history, 3);
         assert_eq!([gap(&mut clone, 10).await, gap(&mut clone, 39).await, gap(&mut clone, 40).await], [None, None, Some(true)]);
         assert_eq!(upload(&history, 0, 4).await, 0);
+    }
+
+    #[tokio::test]
+    async fn primary_does_not_continue_an_unfinished_upload() {
+        let (history, primary) = (history().await, primary(2, 19, 10));
+        let (data, mut replica) = member(&history, 0);
+        std::fs::remove_file(data.path().join(format!("pg_wal/00000001{:016X}", 18))).unwrap();
+        replica.upload_for_primary(&primary, &primary.held).await.unwrap_err();
+        let (_data, mut clone) = member(&history, 3);
+        assert!(clone.round(&primary).await.unwrap_err().to_string().ends_with("[ArchiveCatchingUp]"));
     }
 
     #[tokio::test]
