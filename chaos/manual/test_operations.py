@@ -210,6 +210,7 @@ def test_pg_cron_and_alter_system():
     sql("CREATE SUBSCRIPTION feed CONNECTION '' PUBLICATION feed WITH (connect = false, slot_name = NONE)")
     with pool("preload library"):
         ADMINISTRATION.paste("Run pg_cron")
+    refused("regentctl config set parameters.cron.hots=localhost", "the extension has no such parameter")
     sql("CREATE EXTENSION pg_cron; SELECT cron.schedule('1 second', 'SELECT 1')", database="postgres")
     wait_for("a job", lambda: "succeeded" in sql("SELECT status FROM cron.job_run_details", database="postgres"))
     assert sql("SHOW temp_buffers", "m3") == "9MB"

@@ -18,8 +18,6 @@ const EXPECTED_ERRORS: [&str; 2] = ["required WAL directory", "\"shared_memory_s
 /// The prefixes under which this server's extensions have, or may get, parameters.
 const EXTENSIONS: &str = "SELECT lower(split_part(name, '.', 1)) AS name FROM pg_settings WHERE name LIKE '%.%' \
     UNION SELECT regexp_replace(file, '^(lib)?(.*)[.]so$', '\\2') FROM pg_config, pg_ls_dir(setting, true, false) file WHERE name = 'PKGLIBDIR'";
-/// The parameters of the loaded extensions.
-const EXTENSION_PARAMETERS: &str = "SELECT lower(name) AS name FROM pg_settings WHERE name LIKE '%.%'";
 /// These name database objects.
 const OBJECT_NAMES: [&str; 4] =
     ["default_table_access_method", "default_tablespace", "default_text_search_config", "temp_tablespaces"];
@@ -55,18 +53,35 @@ impl Postgres {
             let is_known = |prefix: &str| extensions.iter().any(|row| row.text("name") == prefix);
             let is_of_extension = |name: &&String| name.split_once('.').is_some_and(|(prefix, _)| is_known(prefix));
             check.unlisted = changed.iter().filter(is_of_extension).cloned().collect();
-            let assigned = || parameters.iter().filter(|(name, _)| changed.contains(*name));
-            // Other libraries, or other versions of them, may bring the parameter.
-            if check.errors.is_empty() && !changed.contains(LIBRARY_LISTS[0]) {
-                let defined = session.rows(EXTENSION_PARAMETERS).await?;
-                let defined = defined.iter().map(|row| row.text("name")).collect();
-                check.errors.extend(assigned().filter_map(|(name, _)| misspelling(name, &defined)));
-            }
-            for (name, value) in assigned().filter(|(name, _)| OBJECT_NAMES.contains(&name.as_str())) {
-                check.errors.extend(self.missing_object(&mut session, (name, value), call).await?);
+            if check.errors.is_empty() {
+                check.errors = self.wrong_names(&mut session, parameters, changed, call).await?;
             }
         }
         Ok(check)
+    }
+
+    /// What only the running server can refuse: a missing object, and a parameter that a loaded extension does not have.
+    async fn wrong_names(
+        &self,
+        session: &mut SessionGuard<'_>,
+        parameters: &Parameters,
+        changed: &BTreeSet<String>,
+        call: Call,
+    ) -> Result<Vec<String>, EngineError> {
+        let mut errors = Vec::new();
+        for (name, value) in parameters.iter().filter(|(name, _)| changed.contains(*name)) {
+            if OBJECT_NAMES.contains(&name.as_str()) {
+                errors.extend(self.missing_object(session, (name, value), call).await?);
+            }
+            // Other libraries, or other versions of them, may bring the parameter.
+            if name.contains('.')
+                && !changed.contains(LIBRARY_LISTS[0])
+                && !session.rows(&misspelling_sql(name)).await?.is_empty()
+            {
+                errors.push(format!("{name}: the extension has no such parameter"));
+            }
+        }
+        Ok(errors)
     }
 
     /// The server's error if no database has the object that a parameter names. It checks that only in a session.
@@ -91,11 +106,14 @@ impl Postgres {
     }
 }
 
-/// The server refuses such a name itself only if the extension has reserved its prefix, which pg_cron has not.
-fn misspelling(name: &str, defined: &BTreeSet<&str>) -> Option<String> {
-    let (prefix, _) = name.split_once('.')?;
-    let is_loaded = defined.iter().any(|other| other.split_once('.').is_some_and(|(other, _)| other == prefix));
-    (is_loaded && !defined.contains(name)).then(|| format!("{name}: the extension has no such parameter"))
+/// Finds a row if a loaded extension has other parameters with the prefix of `name`, but not that one. The server refuses it
+/// itself only if the extension has reserved its prefix, which pg_cron has not.
+fn misspelling_sql(name: &str) -> String {
+    format!(
+        "SELECT name FROM pg_settings WHERE name LIKE '%.%' AND lower(split_part(name, '.', 1)) = split_part({0}, '.', 1) \
+         AND current_setting({0}, true) IS NULL LIMIT 1",
+        literal(name)
+    )
 }
 
 fn options(parameters: &Parameters) -> Vec<String> {
@@ -167,13 +185,6 @@ mod tests {
             FATAL:  required WAL directory \"pg_wal\" does not exist\nserver exit code 1\n";
         assert_eq!(parse(output, &["cron.hots".to_owned()].into()).errors.len(), 1);
         assert!(parse(output, &["work_mem".to_owned()].into()).errors.is_empty());
-    }
-
-    #[test]
-    fn only_a_loaded_extension_shows_a_misspelling() {
-        let is_refused =
-            ["cron.host", "cron.hots", "app.tenant", "work_mem"].map(|name| misspelling(name, &["cron.host"].into()).is_some());
-        assert_eq!(is_refused, [false, true, false, false]);
     }
 
     #[test]
