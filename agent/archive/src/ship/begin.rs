@@ -211,5 +211,33 @@ fn has_unique_positions(old: &EpochStart, primary: &PrimaryInfo) -> bool {
     }
     let between = old.reign.epoch.0 + 1..primary.reign.epoch.0;
     let had_other_primary = |epoch: u64| primary.appointed.get(&Epoch(epoch)).is_some_and(|member| *member != old.member);
-    between.is_empty() || (old.member != primary.member && between.into_iter().all(had_other_primary))
+    let had_same_primary = |epoch: u64| primary.appointed.get(&Epoch(epoch)) == Some(&old.member);
+    // Only a failover to another member discards transactions. A restart or an undone restore keeps them.
+    let has_stayed = old.member == primary.member && between.clone().all(had_same_primary);
+    between.is_empty() || has_stayed || (old.member != primary.member && between.into_iter().all(had_other_primary))
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_core::EngineKind;
+
+    use super::*;
+
+    /// `members` are the primaries of the epochs 1, 2 and 3.
+    fn is_first_epoch_unique(members: [&str; 3]) -> bool {
+        let (held, at) = (Position::empty(EngineKind::Mysql), Timestamp::UNIX_EPOCH);
+        let epoch = |epoch| EpochId { generation: 0, epoch: Epoch(epoch) };
+        let [first, _, last] = members.map(str::to_owned);
+        let old = EpochStart { reign: epoch(1), position: held.clone(), at, member: first, follows: None, promoted_ms: None };
+        let appointed = (1..).map(Epoch).zip(members.map(str::to_owned)).collect();
+        let (promotions, last_loss, archived_until) = Default::default();
+        let primary =
+            PrimaryInfo { reign: epoch(3), member: last, held, asked: at, appointed, promotions, last_loss, archived_until };
+        has_unique_positions(&old, &primary)
+    }
+
+    #[test]
+    fn only_a_primary_that_returns_after_another_may_reuse_positions() {
+        assert_eq!([["m1", "m1", "m1"], ["m1", "m2", "m1"], ["m1", "m2", "m3"]].map(is_first_epoch_unique), [true, false, true]);
+    }
 }
