@@ -10,7 +10,7 @@ use super::writers::Writers;
 use super::{BackupHistory, PARALLEL_DOWNLOADS, Progress, ProgressFn, blocking, prepare_dir};
 use crate::catalogue::{Plan, RecoveryTarget};
 use crate::error::Error;
-use crate::layout::{Piece, name};
+use crate::layout::{EpochStart, Piece, name};
 use crate::log_files::{LogAssembler, base_segment};
 use crate::object_codec;
 use crate::write_times::MAX_POSITION_DELAY;
@@ -88,6 +88,17 @@ impl BackupHistory {
         .await
     }
 
+    /// If a MySQL plan begins with a new primary, adds that one's position, which shows a hole after the base backup.
+    async fn with_first_promotion(&self, mut plan: Plan) -> Result<Plan, Error> {
+        if let (Some(first @ Piece { number: 1, after: None, .. }), Position::Mysql(_)) = (plan.pieces.first(), &plan.position)
+            && let Some(EpochStart { follows: Some((previous, _)), position, .. }) =
+                self.find_record(&name::epoch(first.reign)).await?
+        {
+            plan.cuts.insert(previous, position);
+        }
+        Ok(plan)
+    }
+
     /// Downloads `pieces` and assembles them into log files in `dest`. If the first piece starts in mid-file, `prefix` may hold
     /// the earlier bytes of that file, taken from the restored base backup.
     async fn fetch_pieces(
@@ -101,8 +112,9 @@ impl BackupHistory {
         let total = log_bytes(pieces);
         let target = dest.to_owned();
         blocking(move || prepare_dir(&target, total)).await?;
+        let plan = self.with_first_promotion(plan.clone()).await?;
         let mut fetched = stream::iter(pieces).map(|piece| self.fetch_piece(piece)).buffered(PARALLEL_DOWNLOADS);
-        let (mut assembler, mut done, writers) = (LogAssembler::new(dest, plan.clone()), 0, Writers::default());
+        let (mut assembler, mut done, writers) = (LogAssembler::new(dest, plan), 0, Writers::default());
         assembler.offer_prefix(prefix);
         while let Some((piece, file_header, bytes)) = fetched.try_next().await? {
             done += bytes.len() as u64;
