@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use regent_core::Reason;
 use regent_core::position::{GtidSet, Position};
 
+use crate::binlog::Gtid;
 use crate::error::Error;
 use crate::layout::EpochId;
 
@@ -16,6 +17,7 @@ pub(super) fn check(
     last: EpochId,
     (base, end): (&Position, &Position),
 ) -> Result<(), Error> {
+    let is_replayed = |source: &str, number| Gtid::Mysql { source: source.to_owned(), number }.is_in(end);
     let (Position::Mysql(base), Position::Mysql(end)) = (base, end) else { return Ok(()) };
     let mut kept: Option<GtidSet> = None;
     for (epoch, successor) in successors.iter().rev() {
@@ -25,7 +27,7 @@ pub(super) fn check(
         let missing = survived.minus(end);
         // The position is from the new primary's first upload, so a target may lie before it.
         let is_passed =
-            || !successor.union(base).contains(end) || missing.gtids().any(|(source, number)| has(end, source, number + 1));
+            || !successor.union(base).contains(end) || missing.gtids().any(|(source, number)| is_replayed(source, number + 1));
         if *epoch < last && missing.count() > 0 && is_passed() {
             let remedy = "restore to a time before that change of primary, or from a later base backup";
             return Err(Error::Invalid(
@@ -35,12 +37,6 @@ pub(super) fn check(
         kept = Some(survived);
     }
     Ok(())
-}
-
-fn has(set: &GtidSet, source: &str, number: u64) -> bool {
-    let mut single = GtidSet::default();
-    single.insert(source, number, number);
-    set.contains(&single)
 }
 
 #[cfg(test)]
