@@ -10,6 +10,7 @@
 
 mod clocks;
 mod damaged;
+mod holes;
 mod sparse;
 mod target_txn;
 mod unreplayable;
@@ -50,6 +51,8 @@ pub struct Catalogue {
     epochs: BTreeMap<EpochId, EpochStart>,
     /// Each epoch's end position. A failover discarded whatever the epoch archived beyond it.
     epoch_ends: BTreeMap<EpochId, Position>,
+    /// The epochs that begin after an unrecorded gap, each with the position that a replay from there requires.
+    holes: BTreeMap<EpochId, Position>,
     /// Indexes of the pieces that do not continue their predecessor.
     gap_indexes: Vec<usize>,
     /// Only in a sparse catalog ([`crate::Outline`]): the unloaded pieces before each index of `lineage`.
@@ -156,8 +159,8 @@ impl Catalogue {
             last = follows.map(|(_, number)| number);
         }
         lineage.reverse();
-        let empty = Self { bases, epochs, epoch_ends, ..Self::default() };
-        Self { lineage: lineage.into_iter().map(|piece| empty.trim_to_epoch_end(piece)).collect(), ..empty }.with_gap_indexes()
+        let empty = Self { holes: holes::find(&lineage, &epochs), bases, epochs, epoch_ends, ..Self::default() };
+        Self { lineage: lineage.into_iter().map(|piece| empty.corrected(piece)).collect(), ..empty }.with_gap_indexes()
     }
 
     fn with_gap_indexes(self) -> Self {
@@ -486,6 +489,18 @@ fn merge_spans(spans: impl Iterator<Item = Span>) -> Vec<Span> {
 }
 
 impl Plan {
+    /// The size of the WAL or binlog in the plan's pieces.
+    #[must_use]
+    pub fn log_bytes(&self) -> u64 {
+        self.pieces.iter().map(Piece::log_bytes).sum()
+    }
+
+    /// What remains to be replayed after the piece at `index`.
+    pub(crate) fn rest_after(&self, index: Option<usize>) -> Self {
+        let position = index.map_or(&self.position, |index| &self.pieces[index].reaches).clone();
+        Self { position, pieces: self.pieces[index.map_or(0, |index| index + 1)..].to_vec(), ..self.clone() }
+    }
+
     /// The plan's pieces, except those whose WAL a PostgreSQL base backup already contains.
     pub(crate) fn needed_pieces(&self) -> &[Piece] {
         let is_in_base = |piece: &&Piece| match (&piece.reaches, &self.position) {

@@ -169,9 +169,8 @@ impl BackupHistory {
         self.repo.put_checksummed_json(&name::epoch(start.reign), start).await
     }
 
-    /// Whether the repository lets only one of two writers create an object. It is tried on the record of `epoch`.
-    pub(crate) async fn creates_atomically(&self, epoch: EpochId) -> Result<bool, Error> {
-        self.repo.refuses_to_create_again(&name::epoch(epoch)).await
+    pub(crate) async fn creates_atomically(&self) -> Result<bool, Error> {
+        self.repo.creates_atomically().await
     }
 }
 

@@ -369,6 +369,19 @@ impl FromStr for BaseId {
 }
 
 impl Piece {
+    #[cfg(test)]
+    pub(crate) fn example(reign: EpochId, number: u64, reaches: Position, complete: Timestamp) -> Self {
+        let extents = vec![Extent { file: format!("binlog.{number:06}"), offset: 0, bytes: 1 }];
+        let (behind_s, after, ended, last, stored, standalone, previous_end) = Default::default();
+        Self { reign, number, extents, reaches, complete, behind_s, after, ended, last, stored, standalone, previous_end }
+    }
+
+    /// The size of its WAL or binlog before compression.
+    #[must_use]
+    pub fn log_bytes(&self) -> u64 {
+        self.extents.iter().map(|extent| extent.bytes).sum()
+    }
+
     pub(crate) fn id(&self) -> (EpochId, u64) {
         (self.reign, self.number)
     }

@@ -3,7 +3,6 @@
 //! The result is exactly what must be replayed: a binlog ends after the last wanted transaction, and WAL is zeroed after it.
 
 pub(crate) mod base_segment;
-mod holes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
@@ -155,7 +154,7 @@ impl LogAssembler {
 
     fn finish_binlog(self, base: Position) -> Result<Log, Error> {
         let mut scanner = binlog::Scanner::new(self.engine, base);
-        let (mut files, mut cut_at, mut is_coarse, mut last_epoch) = (Vec::new(), None, false, None);
+        let (mut files, mut cut_at, mut is_coarse) = (Vec::new(), None, false);
         for (index, (epoch, path)) in self.written_files.iter().enumerate() {
             // Delete the files that follow a truncated file. If it was truncated at a failover, delete only the rest of its
             // epoch. If it was truncated at the recovery target, delete all later files.
@@ -189,10 +188,8 @@ impl LogAssembler {
             cut_at = rejected.map(|is_target| (*epoch, is_target));
             scanner.next_file();
             files.push(path.clone());
-            last_epoch = Some(*epoch);
         }
         self.check_target(cut_at.is_some_and(|(_, is_target)| is_target))?;
-        last_epoch.map_or(Ok(()), |last| holes::check(&self.plan.cuts, last, (&self.plan.position, scanner.position())))?;
         Ok(Log { files, reaches: scanner.position().clone(), is_coarse: is_coarse && self.engine == EngineKind::Mariadb })
     }
 

@@ -213,7 +213,7 @@ impl Repository {
                 Ok(_) => Ok(true),
                 Err(error) if diagnosis::is_passing_conflict(&error) => Err(error),
                 Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => Ok(false),
-                // Fall back to a plain put. No other writer uses this name, so the conditional put is only a safeguard.
+                // Fall back to a plain put. No other writer uses a name then, so the conditional put is only a safeguard.
                 Err(error) if diagnosis::lacks_conditional_put(&error) => put(PutMode::Overwrite).await.map(|_| true),
                 Err(error) => Err(error),
             }
@@ -224,18 +224,18 @@ impl Repository {
         Err(Error::Taken { store: self.url.clone(), name: name.to_owned() })
     }
 
-    /// Whether the store refuses to create `name`, which exists. A store that does not gets the bytes that it has already.
-    pub(crate) async fn refuses_to_create_again(&self, name: &str) -> Result<bool, Error> {
-        let (path, bytes) = (self.path(name), self.get(name).await?);
-        let create = || async {
-            match self.upload(&path, &bytes, PutMode::Create).await {
-                Err(error) if diagnosis::is_passing_conflict(&error) => Err(error),
-                Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => Ok(true),
-                Err(error) if diagnosis::lacks_conditional_put(&error) => Ok(false),
-                created => created.map(|_| false),
-            }
-        };
-        self.retry(RequestKind::Put, name, create).await
+    /// Whether only one of two writers can create an object. It is tried on a temporary one.
+    pub(crate) async fn creates_atomically(&self) -> Result<bool, Error> {
+        let name = format!("probe-{}", BaseId::generate());
+        self.put(&name, "first\n").await?;
+        let second = self.put(&name, "second\n").await;
+        if let Err(error) = self.delete(&name).await {
+            tracing::debug!(%error, name, "Cannot delete a temporary object");
+        }
+        match second {
+            Err(Error::Taken { .. }) => Ok(true),
+            stored => stored.map(|()| false),
+        }
     }
 
     async fn upload(&self, path: &Path, bytes: &Bytes, mode: PutMode) -> object_store::Result<PutResult> {

@@ -78,6 +78,14 @@ impl Tail {
         }
     }
 
+    /// Whether another server's log could continue what was read. WAL is the same on all servers, so it always can.
+    pub(crate) fn is_between_transactions(&self) -> bool {
+        match self {
+            Self::Binlog(tail) => tail.is_between_transactions(),
+            Self::Wal(_) => true,
+        }
+    }
+
     /// Reads new bytes up to the position `durable`, about `max_len` at most.
     pub(crate) fn read(&mut self, durable: &Position, max_len: usize) -> Result<Batch, TailError> {
         match (self, durable) {

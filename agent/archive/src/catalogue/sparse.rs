@@ -132,8 +132,9 @@ impl Catalogue {
         if let TargetTxn::Xid(id) = self.target_txn(target)? { Some(id) } else { None }
     }
 
-    /// Limits a piece's end position to what survived the next failover.
-    pub(crate) fn trim_to_epoch_end(&self, mut piece: Piece) -> Piece {
+    /// Adds an unrecorded gap to a piece's header, and limits its end position to what survived the next failover.
+    pub(crate) fn corrected(&self, piece: Piece) -> Piece {
+        let mut piece = self.with_hole_recorded(piece);
         if let Some(end) = self.epoch_ends.get(&piece.reign) {
             piece.reaches = common_prefix(&piece.reaches, end);
         }

@@ -26,11 +26,12 @@ pub(crate) struct Envelope {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
 pub(crate) enum ReplicaUpload {
-    /// The piece may end within a transaction, so only the same upload can continue it.
-    Partial,
-    Last,
+    /// The piece ends within a transaction, so only the same upload can continue it.
+    #[serde(rename = "partial")]
+    Torn,
+    #[serde(rename = "last")]
+    Whole,
 }
 
 #[derive(Serialize)]

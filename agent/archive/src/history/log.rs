@@ -10,7 +10,7 @@ use super::writers::Writers;
 use super::{BackupHistory, PARALLEL_DOWNLOADS, Progress, ProgressFn, blocking, prepare_dir};
 use crate::catalogue::{Plan, RecoveryTarget};
 use crate::error::Error;
-use crate::layout::{EpochStart, Piece, name};
+use crate::layout::{Piece, name};
 use crate::log_files::{LogAssembler, base_segment};
 use crate::object_codec;
 use crate::write_times::MAX_POSITION_DELAY;
@@ -28,7 +28,7 @@ pub struct Log {
     pub is_coarse: bool,
 }
 
-/// The most that planning downloads into the temporary directory, which may be in memory.
+/// The most that is downloaded for a warning. The temporary directory may be in memory.
 const PREVIEW_BYTES_MAX: u64 = 256 << 20;
 
 impl BackupHistory {
@@ -48,19 +48,17 @@ impl BackupHistory {
         let is_start = |run: &[Piece]| {
             run[1].standalone && run[1].complete < run[2].complete && target.duration_since(run[2].complete) > MAX_POSITION_DELAY
         };
-        Ok(self.preview(plan, plan.pieces.windows(3).rposition(is_start)).await?.is_coarse)
+        let end = plan.rest_after(plan.pieces.windows(3).rposition(is_start));
+        match end.log_bytes() {
+            bytes if bytes > PREVIEW_BYTES_MAX => Err(Error::Invalid(format!("that needs {} MiB of binlog", bytes >> 20))),
+            _ => Ok(self.preview(&end).await?.is_coarse),
+        }
     }
 
-    /// Reads the pieces of `plan` that follow the one at index `after`. The files of the result are gone.
-    pub(super) async fn preview(&self, plan: &Plan, after: Option<usize>) -> Result<Log, Error> {
-        let position = after.map_or(&plan.position, |index| &plan.pieces[index].reaches).clone();
-        let rest = Plan { position, pieces: plan.pieces[after.map_or(0, |index| index + 1)..].to_vec(), ..plan.clone() };
-        let bytes = log_bytes(&rest.pieces);
-        if bytes > PREVIEW_BYTES_MAX {
-            return Err(Error::Invalid(format!("that needs {} MiB of binlog", bytes >> 20)));
-        }
+    /// Reads the pieces of `plan`. The files of the result are gone.
+    pub(super) async fn preview(&self, plan: &Plan) -> Result<Log, Error> {
         let scratch = tempfile::tempdir().map_err(Error::local("create a directory in", &std::env::temp_dir()))?;
-        self.fetch_log(&rest, scratch.path(), &|_| {}).await
+        self.fetch_log(plan, scratch.path(), &|_| {}).await
     }
 
     /// Like [`BackupHistory::fetch_log`], but it downloads nothing that the restored base backup in `data` already has.
@@ -88,17 +86,6 @@ impl BackupHistory {
         .await
     }
 
-    /// If a MySQL plan begins with a new primary, adds that one's position, which shows a hole after the base backup.
-    async fn with_first_promotion(&self, mut plan: Plan) -> Result<Plan, Error> {
-        if let (Some(first @ Piece { number: 1, after: None, .. }), Position::Mysql(_)) = (plan.pieces.first(), &plan.position)
-            && let Some(EpochStart { follows: Some((previous, _)), position, .. }) =
-                self.find_record(&name::epoch(first.reign)).await?
-        {
-            plan.cuts.insert(previous, position);
-        }
-        Ok(plan)
-    }
-
     /// Downloads `pieces` and assembles them into log files in `dest`. If the first piece starts in mid-file, `prefix` may hold
     /// the earlier bytes of that file, taken from the restored base backup.
     async fn fetch_pieces(
@@ -109,12 +96,11 @@ impl BackupHistory {
         dest: &Path,
         progress: ProgressFn<'_>,
     ) -> Result<Log, Error> {
-        let total = log_bytes(pieces);
+        let total = pieces.iter().map(Piece::log_bytes).sum();
         let target = dest.to_owned();
         blocking(move || prepare_dir(&target, total)).await?;
-        let plan = self.with_first_promotion(plan.clone()).await?;
         let mut fetched = stream::iter(pieces).map(|piece| self.fetch_piece(piece)).buffered(PARALLEL_DOWNLOADS);
-        let (mut assembler, mut done, writers) = (LogAssembler::new(dest, plan), 0, Writers::default());
+        let (mut assembler, mut done, writers) = (LogAssembler::new(dest, plan.clone()), 0, Writers::default());
         assembler.offer_prefix(prefix);
         while let Some((piece, file_header, bytes)) = fetched.try_next().await? {
             done += bytes.len() as u64;
@@ -126,10 +112,6 @@ impl BackupHistory {
         let gate = writers.gate();
         blocking(move || gate.run(|| assembler.finish())).await
     }
-}
-
-fn log_bytes(pieces: &[Piece]) -> u64 {
-    pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum()
 }
 
 #[cfg(test)]
@@ -148,18 +130,8 @@ mod tests {
     async fn planning_downloads_no_long_binlog() {
         let (position, at) = (Position::empty(EngineKind::Mariadb), Timestamp::UNIX_EPOCH);
         let piece = Piece {
-            reign: EpochId { generation: 0, epoch: Epoch(1) },
-            number: 1,
             extents: vec![Extent { file: "binlog.000001".to_owned(), offset: 0, bytes: 16 << 20 }],
-            reaches: position.clone(),
-            complete: at,
-            behind_s: 0,
-            after: None,
-            ended: Vec::new(),
-            last: None,
-            stored: 0,
-            standalone: false,
-            previous_end: None,
+            ..Piece::example(EpochId { generation: 0, epoch: Epoch(1) }, 1, position.clone(), at)
         };
         let (base, wish, pieces) = (BaseId::new(at, 1), RecoveryTarget::At(at), vec![piece; 20]);
         let plan = Plan { base, reaches: position.clone(), position, pieces, cuts: BTreeMap::new(), wish };

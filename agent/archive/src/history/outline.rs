@@ -254,11 +254,11 @@ impl Outline {
         let ranges = number_ranges(&plan.pieces);
         let is_planned = |piece: &Piece| ranges.get(&piece.reign).is_some_and(|range| range.contains(&piece.number));
         let loaded = self.loaded_headers.values().flatten().filter(|piece| is_planned(piece));
-        let mut pieces: Vec<Piece> = loaded.map(|piece| self.catalogue.trim_to_epoch_end(piece.clone())).collect();
+        let mut pieces: Vec<Piece> = loaded.map(|piece| self.catalogue.corrected(piece.clone())).collect();
         let mut headers =
             self.headers(self.unloaded_blocks(|block| ranges.get(&block.epoch).is_some_and(|range| block.overlaps(range))));
         while let Some(batch) = headers.try_next().await? {
-            pieces.extend(batch.into_iter().filter(is_planned).map(|piece| self.catalogue.trim_to_epoch_end(piece)));
+            pieces.extend(batch.into_iter().filter(is_planned).map(|piece| self.catalogue.corrected(piece)));
         }
         pieces.sort_by_key(|piece| (piece.reign, piece.number));
         // Keep the plan's last position, because only that has PostgreSQL's timeline history.

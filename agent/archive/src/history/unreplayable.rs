@@ -31,7 +31,7 @@ impl BackupHistory {
             return Ok(false);
         }
         let is_start = |pair: &[Piece]| pair[1].standalone && !record.is_in(&pair[0].reaches);
-        Ok(!record.is_in(&self.preview(plan, plan.pieces.windows(2).rposition(is_start)).await?.reaches))
+        Ok(!record.is_in(&self.preview(&plan.rest_after(plan.pieces.windows(2).rposition(is_start))).await?.reaches))
     }
 
     /// All readable records, oldest first.

@@ -33,8 +33,8 @@ pub(super) struct ArchiveEnd {
     pub(super) run: EpochRun,
     /// The epoch's start record, if it must be stored before the first piece.
     new_record: Option<EpochStart>,
-    /// The previous epoch, as long as the primary has stored no piece of its own.
-    pub(super) open_after: Option<EpochId>,
+    /// There is an earlier epoch, and the primary has stored no piece of its own.
+    pub(super) is_open: bool,
 }
 
 impl Shipper {
@@ -59,17 +59,17 @@ impl Shipper {
         self.history.check_access().await?;
         self.check_no_fork(primary, &epochs).await?;
         let recorded = epochs.get(&primary.reign);
-        let previous_epoch = epochs.range(..primary.reign).next_back().map(|(epoch, _)| *epoch);
+        let has_earlier = epochs.range(..primary.reign).next().is_some();
         let Some(number) = self.history.last_piece(primary.reign).await? else {
             let run = self.first_run(primary, &epochs).await?;
             // A damaged epoch record is not overwritten, because the epoch's first piece carries a copy.
             let is_new = recorded.is_none() && !self.history.is_damaged(&name::epoch(primary.reign));
-            return Ok(ArchiveEnd { new_record: run.epoch_start.clone().filter(|_| is_new), run, open_after: previous_epoch });
+            return Ok(ArchiveEnd { new_record: run.epoch_start.clone().filter(|_| is_new), run, is_open: has_earlier });
         };
         let (piece, envelope) = self.history.find_with_envelope(primary.reign, number).await?.unzip();
         let from_replica = envelope.and_then(|envelope| envelope.from_replica);
         let run = EpochRun { epoch_start: recorded.cloned(), ..self.resume(primary, number, piece, from_replica).await? };
-        Ok(ArchiveEnd { run, new_record: None, open_after: from_replica.and(previous_epoch) })
+        Ok(ArchiveEnd { run, new_record: None, is_open: has_earlier && from_replica.is_some() })
     }
 
     /// Starts an epoch that has no piece yet.
@@ -128,7 +128,7 @@ impl Shipper {
         let start = blocking(move || {
             let begin = |archived| Tail::begin(&data, archived, &position).map(|start| (start.tail, start.gap_end));
             let resumed = match &end {
-                Some(_) if from_replica == Some(ReplicaUpload::Partial) => begin(None),
+                Some(_) if from_replica == Some(ReplicaUpload::Torn) => begin(None),
                 Some((_, archived)) if from_replica.is_some() => begin(Some(archived)),
                 Some((last, archived)) => Tail::resume(&data, last, archived, &position).map(|tail| (tail, None)),
                 None => Err(TailError::Purged("the end of the archive".to_owned())),

@@ -40,7 +40,7 @@ impl Wait {
     pub(super) fn check(&mut self, end: &ArchiveEnd, before: Option<(u64, Timestamp)>, now: Timestamp) -> Result<(), Error> {
         let number = end.run.next_number;
         let since = before.filter(|(awaited, since)| *awaited == number && *since <= now).map_or(now, |(_, since)| since);
-        if end.run.gap_end.is_none() || end.open_after.is_none() || elapsed(since, now) >= self.timeout {
+        if end.run.gap_end.is_none() || !end.is_open || elapsed(since, now) >= self.timeout {
             return Ok(());
         }
         self.awaited = Some((number, since));
@@ -61,8 +61,10 @@ impl Shipper {
     /// replica lacks that log too, or if the primary has begun.
     pub async fn upload_for_primary(&mut self, primary: &PrimaryInfo, held: &Position) -> Result<u64, Error> {
         let end = self.find_end(primary).await?;
-        let Some(previous) = end.open_after.filter(|_| end.run.gap_end.is_none()) else { return Ok(0) };
-        if !self.history.creates_atomically(previous).await? {
+        if !end.is_open || end.run.gap_end.is_some() {
+            return Ok(0);
+        }
+        if !self.history.creates_atomically().await? {
             return Err(Error::Invalid("the repository has no conditional writes, so only the primary may upload".to_owned()));
         }
         let mut run = self.start_at(end).await?;
@@ -76,7 +78,8 @@ impl Shipper {
             if run.next_number == first && !batch.has_more && !has_progress {
                 return Ok(0);
             }
-            let from_replica = Some(if batch.has_more { ReplicaUpload::Partial } else { ReplicaUpload::Last });
+            let from_replica = Some(if run.tail.is_between_transactions() { ReplicaUpload::Whole } else { ReplicaUpload::Torn });
+            let has_more = batch.has_more;
             if !matches!(held, Position::Postgres(_)) {
                 // Members use the same binlog names for different contents.
                 batch.extents.iter_mut().for_each(|extent| extent.file = format!("replica-{first}-{}", extent.file));
@@ -86,7 +89,7 @@ impl Shipper {
             let (piece, object) = self.history.encode_piece(piece, Envelope { from_replica, ..envelope }, bytes).await?;
             self.history.put_piece(&piece, object).await?;
             run.next_number += 1;
-            if from_replica == Some(ReplicaUpload::Last) {
+            if !has_more {
                 return Ok(run.next_number - first);
             }
         }
@@ -174,13 +177,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn primary_does_not_continue_an_unfinished_upload() {
+    async fn primary_continues_an_interrupted_upload() {
         let (history, primary) = (history().await, primary(2, 19, 10));
         let (data, mut replica) = member(&history, 0);
         std::fs::remove_file(data.path().join(format!("pg_wal/00000001{:016X}", 18))).unwrap();
         replica.upload_for_primary(&primary, &primary.held).await.unwrap_err();
         let (_data, mut clone) = member(&history, 3);
-        assert!(clone.round(&primary).await.unwrap_err().to_string().ends_with("[ArchiveCatchingUp]"));
+        assert!(!clone.round(&primary).await.unwrap().gap);
     }
 
     #[tokio::test]

@@ -166,6 +166,10 @@ impl Tail {
         Ok(())
     }
 
+    pub(super) fn is_between_transactions(&self) -> bool {
+        self.scanner.is_between_transactions()
+    }
+
     pub(super) fn read(&mut self, durable: &Position, max_len: usize) -> Result<Batch, TailError> {
         let mut batch = Batch {
             extents: Vec::new(),
@@ -197,8 +201,13 @@ impl Tail {
                 (self.scanner.offset(), max_len.saturating_sub(batch.bytes.len()).max(MIN_READ), batch.bytes.len());
             let mut chunk = Vec::new();
             read_at(&file, from, space, &mut chunk).map_err(io_error("read", &path))?;
-            let (consumed, stop) = self.scan(&chunk, &mut |txn| txn.gtid.is_in(durable))?;
             let at_end = chunk.len() < space;
+            // End a full batch before a transaction, so that a replay or another member can start with the next one.
+            let last_start = if at_end { u64::MAX } else { from + space.saturating_sub(max_len / 4) as u64 };
+            let (consumed, stop) = self.scan(&chunk, &mut |txn| {
+                batch.has_more = txn.offset > last_start && txn.gtid.is_in(durable);
+                !batch.has_more && txn.gtid.is_in(durable)
+            })?;
             batch.bytes.extend_from_slice(&chunk[..consumed]);
             if batch.bytes.len() > before {
                 batch.extents.push(Extent { file: self.file.clone(), offset: from, bytes: consumed as u64 });
@@ -282,4 +291,31 @@ fn binlog_names(data: &Path) -> Result<Vec<String>, TailError> {
     let names = text.lines().filter_map(|line| line.rsplit('/').next()).filter(|name| !name.is_empty());
     // On a full volume, old binlogs are deleted before the server can update its index.
     Ok(names.skip_while(|name| !data.join(name).exists()).map(str::to_owned).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_logformat::binlog::{MAGIC, uuid};
+
+    use super::*;
+    use crate::binlog::fixtures::{event, gtid};
+    use crate::binlog::kind;
+
+    #[test]
+    fn backlog_is_cut_between_transactions() {
+        let transactions = (1..=50).flat_map(|number| [gtid(number), event(30, &[9; 9000]), event(kind::XID, &[0; 8])]);
+        let log = [MAGIC.to_vec(), event(kind::FORMAT, &[0; 6])].into_iter().chain(transactions).collect::<Vec<_>>().concat();
+        let data = tempfile::tempdir().unwrap();
+        fs::write(data.path().join(INDEX_FILE), "binlog.1\n").unwrap();
+        fs::write(data.path().join("binlog.1"), &log).unwrap();
+        let durable = Position::Mysql(format!("{}:1-50", uuid(&[0xab; 16])).parse().unwrap());
+        let mut tail = Tail::new(data.path(), EngineKind::Mysql, "binlog.1", Position::empty(EngineKind::Mysql));
+        let mut read = Vec::new();
+        while read.len() < log.len() {
+            let batch = tail.read(&durable, 2 * MIN_READ).unwrap();
+            read.extend(batch.bytes);
+            assert_eq!((tail.is_between_transactions(), batch.has_more), (true, read.len() < log.len()));
+        }
+        assert_eq!(read, log);
+    }
 }

@@ -71,7 +71,7 @@ impl Archiver {
 
     /// Uploads new WAL or binlog and checks for a fork. Call it only while this primary holds its lease.
     pub(super) async fn primary_round(&mut self, view: &ClusterView, primary: &PrimaryInfo) -> anyhow::Result<()> {
-        let mut result = self.upload(view, primary, self.replica_timeout(view)).await;
+        let mut result = self.upload(view, primary).await;
         let Some(tasks) = &mut self.primary else { return Ok(result?) };
         if result.is_ok() {
             result = tasks.check_fork(primary).await;
@@ -92,13 +92,8 @@ impl Archiver {
         tasks.store_configuration(self.config.exchange()).await.context("cannot store the cluster configuration")
     }
 
-    /// See [`Shipper::wait_for_replicas`] for `replica_timeout`.
-    pub(super) async fn upload(
-        &mut self,
-        view: &ClusterView,
-        primary: &PrimaryInfo,
-        replica_timeout: Duration,
-    ) -> Result<(), Error> {
+    pub(super) async fn upload(&mut self, view: &ClusterView, primary: &PrimaryInfo) -> Result<(), Error> {
+        let replica_timeout = self.replica_timeout(view);
         self.status.set_primary();
         let id = self.history_id(view);
         if self.primary.as_ref().is_none_or(|tasks| tasks.record.id != id) {

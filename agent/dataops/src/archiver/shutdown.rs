@@ -43,7 +43,7 @@ impl Archiver {
         if is_current {
             let at = clock::from_unix_ms(end.at_ms).context("the final position has an invalid time")?;
             let primary = self.primary_info(&view, end.epoch, end.position, at);
-            match self.upload(&view, &primary, Duration::ZERO).await {
+            match self.upload(&view, &primary).await {
                 Ok(()) => tracing::info!(position = %primary.held, "Archived the last commit before the shutdown"),
                 // Without a lease, a new primary is indistinguishable from another copy of the cluster, so only warn.
                 Err(Error::Forked(_)) => tracing::warn!("Another primary writes to the archive: the last commits stay here"),

@@ -128,7 +128,7 @@ fn is_archived(position: Option<&str>, plan: &RestorePlan) -> anyhow::Result<boo
 fn recent_start(plan: &RestorePlan) -> Timestamp {
     let mut bytes = 0;
     let is_recent = |piece: &&regent_archive::Piece| {
-        bytes += piece.extents.iter().map(|extent| extent.bytes).sum::<u64>();
+        bytes += piece.log_bytes();
         bytes <= RECENT_LOG_BYTES
     };
     plan.recovery_plan

@@ -139,7 +139,7 @@ impl RestorePlan {
 
     /// The size of the WAL or binlog to replay.
     pub(super) fn log_bytes(&self) -> u64 {
-        self.recovery_plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum()
+        self.recovery_plan.log_bytes()
     }
 }
 

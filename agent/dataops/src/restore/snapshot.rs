@@ -219,7 +219,7 @@ async fn recover(
     let report = ProgressReport::new("downloading the WAL or binlog");
     let dir = with_suffix(data, ".log");
     remove(&dir)?;
-    space_check::check(data, plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum())?;
+    space_check::check(data, plan.log_bytes())?;
     let log = history.fetch_log_after(data, &plan, &dir, &|progress| report.update(progress)).await?;
     report.done(&format!("files: {}", log.files.len()));
     journal.set_target_position(&config.directory, &log.reaches)?;
