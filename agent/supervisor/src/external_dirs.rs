@@ -261,7 +261,7 @@ fn check(server: Server<'_>, ExternalDir { dir, files }: &ExternalDir) -> Result
     if !has_access {
         return Err(Error::Refused(format!("{} does not belong to the server's user: change its owner (chown)", dir.display())));
     }
-    let claimed = fs::read_to_string(dir.join(OWNER_FILE)).is_ok_and(|text| Path::new(text.trim_end()) == server.data);
+    let claimed = marked_owner(dir).is_some_and(|owner| owner == server.data);
     if let Some(name) = list_matching(dir, files)?.first()
         && !claimed
         && !server.known
@@ -272,6 +272,10 @@ fn check(server: Server<'_>, ExternalDir { dir, files }: &ExternalDir) -> Result
         )));
     }
     Ok(())
+}
+
+fn marked_owner(dir: &Path) -> Option<PathBuf> {
+    fs::read_to_string(dir.join(OWNER_FILE)).ok().map(|text| text.trim_end().into())
 }
 
 fn stage(from: &Path, external: &ExternalDir, owner: &Account) -> Result<(), Error> {

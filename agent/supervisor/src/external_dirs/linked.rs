@@ -5,7 +5,7 @@ use std::path::Path;
 use regent_sys::fs;
 
 use super::tablespaces::link_targets;
-use super::{Server, host_path, list_matching, remove_any, wal};
+use super::{Server, host_path, list_matching, marked_owner, remove_any, wal};
 use crate::error::Error;
 use crate::protocol::ExternalDir;
 
@@ -22,6 +22,10 @@ pub fn remove_linked_files(old: &Path, data: &Path, root: Option<&Path>) -> Resu
     for external in linked {
         let path = host_path(Server { data: old, root, owner: (0, 0), known: true }, &external);
         let dir = fs::resolve_untrusted(old, &path).map_err(Error::path("follow a link in", old))?;
+        // A copy of another server's data directory has that server's links.
+        if marked_owner(&dir).is_some_and(|owner| owner != data) {
+            return Err(Error::Refused(format!("{} is marked as another server's", dir.display())));
+        }
         if dir.exists() && !fs::normalize(&dir).starts_with(data) {
             list_matching(&dir, &external.files)?.iter().try_for_each(|name| remove_any(&dir.join(name)))?;
         }
@@ -56,6 +60,28 @@ mod tests {
         }
         remove_linked_files(&path("old"), &path("data"), None).unwrap();
         files.into_iter().filter(|file| path(file).exists()).collect()
+    }
+
+    /// Whether the WAL behind a link of user 999's data survives, in a directory of `uid` that is marked for the data `owner`.
+    fn keeps_wal(uid: u32, owner: &str) -> bool {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        ["old", "wal"].map(path).iter().for_each(|dir| fs::create_dir(dir).unwrap());
+        fs::write(path("wal/0001"), "").unwrap();
+        fs::write(path("wal/.regent-home"), path(owner).to_str().unwrap()).unwrap();
+        fs::symlink("../wal", path("old/pg_wal")).unwrap();
+        for (name, uid) in [("old/pg_wal", 999), ("old", 999), ("wal", uid)].into_iter().filter(|_| fs::is_root()) {
+            fs::lchown(path(name), Some(uid), Some(uid)).unwrap();
+        }
+        let is_refused = remove_linked_files(&path("old"), &path("data"), None).is_err();
+        assert_eq!(is_refused, path("wal/0001").exists());
+        is_refused
+    }
+
+    #[test]
+    fn files_of_another_server_or_user_stay() {
+        assert_eq!([keeps_wal(999, "data"), keeps_wal(999, "other")], [false, true]);
+        assert_eq!([keeps_wal(0, "data"), keeps_wal(998, "data")], [fs::is_root(); 2]);
     }
 
     #[test]
