@@ -59,6 +59,11 @@ pub(crate) trait Catalog: Send + Sync {
     /// A text that changes with the user's password and privileges. `None` if no account has this name.
     async fn user_state(&self, name: &str) -> Result<Option<String>, EngineError>;
 
+    /// A text that changes with the objects that `grants` cover but the user cannot access, unless `user_state` shows those.
+    async fn missing_access(&self, _name: &str, _grants: &Grants) -> String {
+        String::new()
+    }
+
     async fn create_user(&self, user: &User) -> Result<(), EngineError>;
 
     /// Replaces the password at once.

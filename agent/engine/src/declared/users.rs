@@ -64,7 +64,8 @@ impl Reconciler<'_> {
 
     /// The key is the agent's password, so a reader of the table cannot test guesses of the user's.
     async fn digest(&self, user: &User, grants: &Grants) -> Result<String, EngineError> {
-        let text = serde_json::json!([user.password, grants, self.catalog.user_state(&user.name).await?]).to_string();
+        let text = serde_json::json!([user.password, grants, self.catalog.user_state(&user.name).await?]).to_string()
+            + &self.catalog.missing_access(&user.name, grants).await;
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.engine.password_rotation().current_passwords()[0].reveal().as_bytes());
         Ok(hex::encode(hmac::sign(&key, text.as_bytes())))
     }

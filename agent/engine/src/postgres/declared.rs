@@ -63,22 +63,47 @@ fn is_login_of(name: &str) -> String {
     )
 }
 
-/// Grants or revokes access to the present objects of the session's database, and to those that its owner creates later.
+/// The `schemas` and `relations` that a grant to the role `who` covers, and their possible `owners`.
 ///
 /// Tables of superusers and of extensions are left out, because writing to one such as `cron.job` can give their privileges.
+fn covered_sql(who: &str) -> String {
+    format!(
+        "WITH owners AS (SELECT oid AS id, rolname FROM pg_roles WHERE NOT rolsuper AND rolname <> {who}), \
+           schemas AS (SELECT oid, nspname, nspowner FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$)'), \
+           relations AS (SELECT c.oid, relkind, nspname, relname FROM pg_class c JOIN schemas s ON s.oid = relnamespace \
+             JOIN owners ON id = relowner WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S'))"
+    )
+}
+
+/// On tables, and on sequences.
+fn privileges_of(access: Access) -> [&'static str; 2] {
+    if access == Access::Read { ["SELECT"; 2] } else { ["SELECT, INSERT, UPDATE, DELETE", "SELECT, USAGE, UPDATE"] }
+}
+
+/// Sums up the objects of the session's database on which `user` lacks a privilege. It returns no row if there are none.
+fn missing_access_sql(user: &str, access: Access) -> String {
+    let (who, [tables, sequences]) = (literal(user), privileges_of(access));
+    format!(
+        "{covered} SELECT concat(count(*), ' ', sum(oid::bigint)) AS missing FROM ( \
+           SELECT oid FROM schemas JOIN owners ON id = nspowner WHERE NOT has_schema_privilege({who}, oid, 'USAGE') \
+           UNION ALL SELECT oid FROM relations, \
+               unnest(string_to_array(CASE relkind WHEN 'S' THEN '{sequences}' ELSE '{tables}' END, ', ')) privilege \
+             WHERE NOT CASE relkind WHEN 'S' THEN has_sequence_privilege({who}, oid, privilege) \
+               ELSE has_table_privilege({who}, oid, privilege) END \
+         ) objects HAVING count(*) > 0",
+        covered = covered_sql(&who)
+    )
+}
+
+/// Grants or revokes access to the present objects of the session's database, and to those that its owner creates later.
 fn access_sql(user: &str, access: Access, [verb, preposition]: [&str; 2]) -> String {
-    let (tables, sequences) =
-        if access == Access::Read { ("SELECT", "SELECT") } else { ("SELECT, INSERT, UPDATE, DELETE", "SELECT, USAGE, UPDATE") };
+    let ([tables, sequences], covered) = (privileges_of(access), covered_sql("who"));
     let body = format!(
-        "DECLARE who name := {user}; what text; BEGIN FOR what IN \
-           WITH owners AS (SELECT oid AS id, rolname FROM pg_roles WHERE NOT rolsuper AND rolname <> who), \
-             schemas AS (SELECT oid, nspname, nspowner FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$)') \
+        "DECLARE who name := {user}; what text; BEGIN FOR what IN {covered} \
            SELECT format('{verb} CONNECT ON DATABASE %I', current_database()) \
            UNION ALL SELECT format('{verb} USAGE ON SCHEMA %I', nspname) FROM schemas JOIN owners ON id = nspowner \
            UNION ALL SELECT format('{verb} %s %I.%I', \
-               CASE relkind WHEN 'S' THEN '{sequences} ON SEQUENCE' ELSE '{tables} ON TABLE' END, nspname, relname) \
-             FROM pg_class JOIN schemas s ON s.oid = relnamespace JOIN owners ON id = relowner \
-             WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S') \
+               CASE relkind WHEN 'S' THEN '{sequences} ON SEQUENCE' ELSE '{tables} ON TABLE' END, nspname, relname) FROM relations \
            UNION ALL SELECT format('ALTER DEFAULT PRIVILEGES FOR ROLE %I {verb} %s', rolname, objects) \
              FROM pg_database JOIN owners ON id = datdba, \
                unnest(ARRAY['{tables} ON TABLES', '{sequences} ON SEQUENCES', 'USAGE ON SCHEMAS']) objects \
@@ -144,6 +169,18 @@ impl Catalog for PostgresCatalog {
             literal(name)
         );
         Ok(self.rows(&sql).await?.first().map(|row| row.text("state").to_owned()))
+    }
+
+    async fn missing_access(&self, name: &str, grants: &Grants) -> String {
+        let mut missing = String::new();
+        for (database, access) in grants.databases.iter().filter(|(_, access)| **access != Access::Owner) {
+            // A database that accepts no connection must not hold back a new password.
+            match self.in_database(database).rows(&missing_access_sql(name, *access)).await {
+                Ok(rows) => missing.extend(rows.iter().map(|row| row.text("missing"))),
+                Err(error) => tracing::debug!(%error, database, "Cannot check a declared grant"),
+            }
+        }
+        missing
     }
 
     async fn create_user(&self, user: &User) -> Result<(), EngineError> {

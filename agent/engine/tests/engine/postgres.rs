@@ -5,6 +5,7 @@ mod client_auth;
 mod cluster;
 mod consistency;
 mod customization;
+mod declared;
 mod interrupted_follow;
 mod managed_settings;
 mod partial_restore;
