@@ -28,7 +28,6 @@ pub(crate) async fn leave(preflight: Preflight, budget: Duration) {
     let (shared, started) = (Arc::clone(&preflight.shared), Instant::now());
     let send_leave = |budget| shared.send(Event::Member(Box::new(Input::Leave { patience: budget })));
     let normal_shutdown = async {
-        crate::operations::parameters::save_before_stop(&shared).await;
         if own_role(&shared) == Role::Primary {
             let _timed_out = timeout(SWITCHOVER_WAIT.min(budget / 4), until_switchover_is_possible(&shared)).await;
             return preflight.leave_when_ready(budget.saturating_sub(started.elapsed())).await;

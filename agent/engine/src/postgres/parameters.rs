@@ -34,6 +34,7 @@ const RUNNING_SQL: &str = "\
       FROM entries GROUP BY 1) \
     SELECT coalesce(key, lower(name)) AS name, persisted, in_user_file, coalesce(desired, boot_val) AS desired, \
            (unapplied AND context = 'postmaster') IS TRUE AS pending, \
+           (sourcefile LIKE '%/postgresql.auto.conf' AND persisted IS NULL) IS TRUE AS was_reset, \
            CASE WHEN source NOT IN ('client', 'session', 'user', 'database', 'database user') THEN current_setting(name) \
                 WHEN name IS NULL THEN current_setting(key, true) \
                 WHEN (pg_stat_file('postgresql.auto.conf', true)).modification <= pg_conf_load_time() THEN desired END AS value \
@@ -51,7 +52,7 @@ fn running_parameter(row: &Row) -> RunningParameter {
         value: text("value"),
         persisted: text("persisted"),
         in_user_file: text("in_user_file"),
-        set_at_runtime: false,
+        set_at_runtime: row.flag("was_reset"),
         pending_restart: row.flag("pending") || lowers_standby_limit,
         lowers_standby_limit,
     }

@@ -116,7 +116,7 @@ pub struct RunningParameter {
     pub persisted: Option<String>,
     /// The value from `postgresql.conf`.
     pub in_user_file: Option<String>,
-    /// `SET GLOBAL` has assigned it since the start.
+    /// `SET GLOBAL` has assigned it since the start, or the server still uses it after an `ALTER SYSTEM RESET`.
     pub set_at_runtime: bool,
     pub pending_restart: bool,
     /// The pending value lowers a limit that a standby must share with its primary.

@@ -68,7 +68,11 @@ fn of_member(engine: EngineKind, version: u64, status: &Status, witness: bool) -
         if let Some(value) = &parameter.persisted {
             found.push((Kind::Persisted, format!("{statement} sets {name} to '{value}' on this member only")));
         } else if let Some(value) = parameter.running.as_ref().filter(|_| parameter.changed_at_runtime) {
-            found.push((Kind::ChangedAtRuntime, format!("SET GLOBAL changed {name} to '{value}', until the next restart")));
+            let text = match engine {
+                EngineKind::Postgres => format!("{name} stays '{value}' after ALTER SYSTEM RESET, until a reload or restart"),
+                _ => format!("SET GLOBAL changed {name} to '{value}', until the next restart"),
+            };
+            found.push((Kind::ChangedAtRuntime, text));
         } else if let Some((desired, running)) = adjusted(engine, parameter) {
             found.push((Kind::Adjusted, format!("{name} is set to {desired}, but the server runs with {running}")));
         }

@@ -22,7 +22,7 @@ use crate::shared::Shared;
 
 const FILE: &str = "parameters.json";
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Short, because a shutdown waits for it.
+/// Short, because a stop waits for it.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct ParameterState {
@@ -147,24 +147,31 @@ pub(crate) async fn await_configuration(shared: &Shared) {
     }
 }
 
-/// Saves an `ALTER SYSTEM` that came just before a shutdown.
+/// Saves an `ALTER SYSTEM` that came just before a planned stop of the server.
 pub(crate) async fn save_before_stop(shared: &Shared) {
     if shared.operations.host_files.engine == EngineKind::Postgres {
-        let _unanswered = tokio::time::timeout(FINAL_READ_TIMEOUT, read_running(shared)).await;
+        let _unanswered = tokio::time::timeout(FINAL_READ_TIMEOUT, read_if_changed(shared)).await;
     }
 }
 
 /// Reloads changed parameters, and notices what others have changed on the server.
 pub(super) async fn reconcile(shared: &Shared) -> anyhow::Result<()> {
-    let (operations, parameters) = (&shared.operations, &shared.operations.parameters);
-    let is_up = shared.server_up.load(Relaxed) && !shared.suspended.load(Relaxed);
-    let Some(administration) = operations.administration().filter(|_| is_up) else { return Ok(()) };
+    let Some(administration) = running_server(shared) else { return Ok(()) };
     let result = reload(shared, administration).await;
+    read_if_changed(shared).await;
+    result
+}
+
+fn running_server(shared: &Shared) -> Option<&dyn Administration> {
+    shared.operations.administration().filter(|_| shared.server_up.load(Relaxed) && !shared.suspended.load(Relaxed))
+}
+
+async fn read_if_changed(shared: &Shared) {
+    let (Some(administration), parameters) = (running_server(shared), &shared.operations.parameters) else { return };
     let marker = administration.change_marker(QUERY_TIMEOUT).await.ok();
     if marker.is_some() && marker != parameters.lock().change_marker && read_running(shared).await.is_ok() {
         parameters.lock().change_marker = marker;
     }
-    result
 }
 
 async fn reload(shared: &Shared, administration: &dyn Administration) -> anyhow::Result<()> {

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use regent_core::configuration::{MASK, Patch, is_secret};
 use regent_core::message::ServerStatus;
 use regent_core::server_settings::variable_name;
-use regent_core::{MemberId, Position};
+use regent_core::{EngineKind, MemberId, Position};
 use regent_engine::traits::RunningParameter;
 use regent_node::config::Config;
 use serde::{Deserialize, Serialize};
@@ -211,10 +211,13 @@ fn describe_parameters(operations: &Operations, running: &BTreeMap<String, Runni
             Some(_) => Some("host file"),
             None => server.in_user_file.as_ref().map(|_| "postgresql.conf"),
         };
+        // MySQL and MariaDB also mark the agent's own `SET GLOBAL`, and one that has changed nothing.
+        let is_expected =
+            operations.host_files.engine != EngineKind::Postgres && baseline.get(&variable_name(name)) == server.value.as_ref();
         let parameter = Parameter {
             desired: mask(configured.get(name).cloned().or(server.in_user_file)),
             source: source.map(str::to_owned),
-            changed_at_runtime: server.set_at_runtime && baseline.get(&variable_name(name)) != server.value.as_ref(),
+            changed_at_runtime: server.set_at_runtime && !is_expected,
             running: mask(server.value),
             persisted: mask(server.persisted),
             pending_restart: pending.contains(name),

@@ -105,6 +105,10 @@ impl Executor {
     }
 
     async fn perform(&self, op: Op, superseded: CancellationToken) -> Result<OpOutcome, EngineError> {
+        let is_planned = self.ending_epoch.or(self.leaving_epoch).is_some();
+        if matches!(op, Op::PrepareStop | Op::Stop) || op == Op::Demote && is_planned {
+            Box::pin(crate::operations::parameters::save_before_stop(&self.shared)).await;
+        }
         match op {
             Op::Initialise => self.initialise().await,
             Op::Start => self.start().await,
