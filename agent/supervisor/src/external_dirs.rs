@@ -153,8 +153,14 @@ pub fn remove_old(data: &Path) -> Result<(), Error> {
 /// or a backup does not include them.
 const MEMBER_FILES: [&str; 3] = ["mysqld.my", "component_*.cnf", crate::persisted::FILE];
 
-/// Copies the [`MEMBER_FILES`] that `new` lacks.
-pub(crate) fn copy_member_files(data: &Path, new: &Path) -> Result<(), Error> {
+/// The suffix of the data that an offline restore or a major upgrade keeps for a rollback.
+pub const BEFORE_SUFFIX: &str = ".before";
+
+/// Copies the keyring configuration and the `SET PERSIST` values that `new` lacks from `data`, if that exists.
+pub fn copy_member_files(data: &Path, new: &Path) -> Result<(), Error> {
+    if !data.exists() {
+        return Ok(());
+    }
     let meta = fs::metadata(new).map_err(Error::path("inspect", new))?;
     let owner = account((meta.uid(), meta.gid()));
     for name in list_matching(data, &MEMBER_FILES.map(str::to_owned))? {

@@ -21,6 +21,8 @@ use regent_archive::Agent;
 use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
+pub(crate) use regent_supervisor::external_dirs::BEFORE_SUFFIX;
+use regent_supervisor::external_dirs::copy_member_files;
 use regent_sys::file::with_suffix;
 use regent_sys::fs;
 use tokio::net::TcpStream;
@@ -29,8 +31,6 @@ use tokio::time::timeout;
 use super::TargetArgs;
 use super::history::cluster_id;
 
-/// Appended to the retained data directory and agent directory.
-pub(crate) const BEFORE_SUFFIX: &str = ".before";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member's data directory and agent directory, which are retained and rolled back together.
@@ -167,6 +167,11 @@ impl RollbackData {
             }
         }
         self.external_dirs.set_aside()
+    }
+
+    /// Gives the restored data the files that belong to this member, and not to a backup.
+    pub(super) fn keep_member_files(&self) -> anyhow::Result<()> {
+        Ok(copy_member_files(&self.retained_dirs()[0], &self.data_dir)?)
     }
 
     /// Deletes the restored data, and moves the pre-restore data back.

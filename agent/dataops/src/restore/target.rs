@@ -147,6 +147,8 @@ impl TargetDir {
             Ok(_) => self.download_and_replay(config, &server, plan, password).await,
             Err(error) => Err(error.into()),
         };
+        let restored =
+            restored.and_then(|done| self.rollback.iter().try_for_each(RollbackData::keep_member_files).map(|()| done));
         let removed = remove(&self.log_dir);
         let finalized = finalize(&server, restored.is_ok()).await;
         let closed = server.close().await;

@@ -114,6 +114,8 @@ pub(crate) fn swap_in(options: &Options) -> Result<RpcReply, Error> {
         remove_tree(&old)?;
         rename(data, &old)?;
         sync_dir(options.data_parent())?;
+    } else if !exists(&old)? {
+        external_dirs::copy_member_files(&options.sibling(external_dirs::BEFORE_SUFFIX), &new)?;
     }
     external_dirs::unlink_old_wal(&old, &new)?;
     external_dirs::install(data)?;
@@ -166,6 +168,14 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn first_clone_after_an_offline_restore_keeps_the_persisted_parameters() {
+        let (_dir, options) = data_dirs(&[(".new", "new"), (".before", "old")], false);
+        std::fs::write(options.sibling(".before").join("mysqld-auto.cnf"), "mine").unwrap();
+        swap_in(&options).unwrap();
+        assert_eq!(std::fs::read_to_string(options.data_dir.join("mysqld-auto.cnf")).unwrap(), "mine");
     }
 
     #[test]
