@@ -166,18 +166,25 @@ impl Shipper {
                 tracing::warn!(epoch = %record.reign.epoch, "A timeline may have been reused: a new base backup is needed");
                 return Ok(None);
             }
-            return self.last_common_piece(record.reign, number).await;
+            return self.last_common_piece((record.reign, number), epochs).await;
         }
         Ok(None)
     }
 
     /// The newest piece of an epoch whose last transaction this server has, too.
-    async fn last_common_piece(&self, epoch_id: EpochId, newest: u64) -> Result<Option<(EpochId, u64)>, Error> {
+    async fn last_common_piece(
+        &self,
+        (epoch_id, newest): (EpochId, u64),
+        epochs: &BTreeMap<EpochId, EpochStart>,
+    ) -> Result<Option<(EpochId, u64)>, Error> {
         let numbers = (1..=newest).rev().take(usize::try_from(COMPARED_PIECES).unwrap_or(usize::MAX));
         let headers = stream::iter(numbers).map(|number| self.history.find_header(epoch_id, number)).buffered(PARALLEL_READS);
         let pieces: Vec<Option<Piece>> = headers.try_collect().await?;
-        let ends: Vec<(u64, (String, Timestamp))> =
+        let mut ends: Vec<(u64, (String, Timestamp))> =
             pieces.into_iter().flatten().filter_map(|piece| Some((piece.number, piece.last?))).collect();
+        if ends.is_empty() {
+            ends.extend(self.last_transaction((epoch_id, newest), epochs).await?.map(|last| (newest, last)));
+        }
         let (data, candidates) = (self.data_dir.clone(), ends.iter().map(|(_, last)| last.clone()).collect::<Vec<_>>());
         let found = blocking(move || find_in_binlogs(&data, &candidates).map_err(read_error)).await?;
         let common = ends.iter().zip(found).find(|(_, found)| *found).map(|((number, _), _)| (epoch_id, *number));
@@ -185,6 +192,30 @@ impl Shipper {
             tracing::warn!(epoch = %epoch_id.epoch, "Archived positions may have been reused: a new base backup is needed");
         }
         Ok(common)
+    }
+
+    /// The last transaction up to a piece, however long the cluster was idle before that.
+    async fn last_transaction(
+        &self,
+        (mut epoch, mut number): (EpochId, u64),
+        epochs: &BTreeMap<EpochId, EpochStart>,
+    ) -> Result<Option<(String, Timestamp)>, Error> {
+        while let Some(mut first) = self.history.find_header(epoch, number).await? {
+            // Bisect for the first piece with this position. An expired one counts as earlier.
+            let mut earlier = 0;
+            while earlier + 1 < first.number {
+                let middle = earlier.midpoint(first.number);
+                match self.history.find_header(epoch, middle).await?.filter(|piece| piece.reaches == first.reaches) {
+                    Some(piece) => first = piece,
+                    None => earlier = middle,
+                }
+            }
+            match epochs.get(&epoch).and_then(|start| start.follows) {
+                Some(previous) if first.last.is_none() && first.number == 1 && previous.0 < epoch => (epoch, number) = previous,
+                _ => return Ok(first.last),
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -219,9 +250,41 @@ fn has_unique_positions(old: &EpochStart, primary: &PrimaryInfo) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use regent_core::EngineKind;
+    use regent_logformat::binlog::{MAGIC, uuid};
 
     use super::*;
+    use crate::binlog::fixtures::{event, gtid};
+    use crate::binlog::kind;
+    use crate::{BackupHistory, Repository};
+
+    #[tokio::test]
+    async fn idle_primary_that_returns_after_another_continues_the_archive() {
+        let repo = Repository::from_object_store(Arc::new(object_store::memory::InMemory::new()), None);
+        let data = tempfile::tempdir().unwrap();
+        let log = [MAGIC.to_vec(), event(kind::FORMAT, &[0; 6]), gtid(1), event(kind::XID, &[0; 8])];
+        std::fs::write(data.path().join("binlog.index"), "binlog.1\n").unwrap();
+        std::fs::write(data.path().join("binlog.1"), log.concat()).unwrap();
+        let mut shipper = Shipper::new(BackupHistory::open(&repo, "shop", "id"), data.path().to_owned());
+        let mut gaps = Vec::new();
+        for (minute, epoch) in (1..).zip([1; 70].into_iter().chain([3; 70]).chain([5])) {
+            let (promotions, last_loss, archived_until) = Default::default();
+            let primary = PrimaryInfo {
+                reign: EpochId { generation: 0, epoch: Epoch(epoch) },
+                member: "m1".to_owned(),
+                held: Position::Mysql(format!("{}:1", uuid(&[0xab; 16])).parse().unwrap()),
+                asked: Timestamp::from_second(minute * 60).unwrap(),
+                appointed: (1..).map(Epoch).zip(["m1", "m2", "m1", "m2", "m1"].map(str::to_owned)).collect(),
+                promotions,
+                last_loss,
+                archived_until,
+            };
+            gaps.extend(shipper.round(&primary).await.unwrap().gap.then_some(epoch));
+        }
+        assert_eq!(gaps, [1], "only the start of the archive");
+    }
 
     /// `members` are the primaries of the epochs 1, 2 and 3.
     fn is_first_epoch_unique(members: [&str; 3]) -> bool {
