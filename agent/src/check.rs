@@ -23,7 +23,13 @@ pub(crate) fn run(path: &Path, service: Option<&str>) -> anyhow::Result<()> {
     config.virtual_ip.iter().try_for_each(regent_setup::virtual_ip::preflight)?;
     check_supervisor(&config)?;
     check_as_service_users(&config, path)?;
-    let warnings = check_server(&config)?;
+    let mut warnings = check_server(&config)?;
+    if fs::metadata(config.exchange()).is_ok_and(|dir| dir.mode() & 0o002 != 0) {
+        warnings.push(format!(
+            "any user can write to {0}, and so request a restore: run `chmod o-rwx {0}`",
+            config.exchange().display()
+        ));
+    }
     println!("{}: good; member {} of {} ({})", path.display(), config.member.name, config.cluster, config.engine);
     warnings.iter().for_each(|warning| println!("warning: {warning}"));
     print_advice(&config)

@@ -2,7 +2,9 @@
 
 import json
 import os
+import select
 import shutil
+import socket
 import subprocess
 from pathlib import Path
 
@@ -75,6 +77,19 @@ def test_doctor_reports_an_open_repository(shop):
     for mode, is_open in ((0o755, True), (0o750, False)):
         (shop.store / "shop").chmod(mode)
         wait_for_answer(is_open, lambda: "open to every local user" in doctor(shop), 30)
+
+
+@pytest.mark.engines("postgres")
+def test_root_does_not_follow_a_link_in_place_of_the_servers_socket(shop):
+    (real,) = shop.first.home.glob("run/.s.PGSQL.*[0-9]")
+    with socket.socket(socket.AF_UNIX) as foreign:
+        foreign.bind(path := f"{shop.home}/root.sock")
+        foreign.listen()
+        aside = real.rename(real.with_name("aside"))
+        link(real, Path(path))
+        error = error_of(lambda: shop.ctl("parameters"))
+        aside.replace(real)
+        assert (select.select([foreign], [], [], 0)[0], error) == ([], "")
 
 
 def test_root_reads_a_repository_that_denies_it(shop, new):

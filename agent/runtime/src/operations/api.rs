@@ -205,9 +205,8 @@ impl regent_api::Operations for OperationsApi {
         if !self.take_host_proof(&mut body) {
             return Err(host_access_error("a session on the server's socket"));
         }
-        UnixStream::connect(&socket)
-            .await
-            .map_err(|error| ActError::Conflict(format!("cannot connect to {}: {error}", socket.display())))
+        let connected = async { UnixStream::connect(&regent_sys::fs::pin(&socket)?).await };
+        connected.await.map_err(|error| ActError::Conflict(format!("cannot connect to {}: {error}", socket.display())))
     }
 
     async fn open_task(&self, mut body: Value) -> Result<UnixStream, ActError> {

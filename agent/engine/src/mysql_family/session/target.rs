@@ -155,6 +155,9 @@ impl Target {
         // For an account without a password, the password must be omitted rather than empty.
         let options = self.options.clone();
         let options = if password.is_empty() { options } else { options.password(password) };
+        let socket = options.get_socket().map(regent_sys::fs::pin).transpose();
+        let socket = socket.map_err(|error| SqlError::from_sqlx(call, &error.into()))?;
+        let options = socket.iter().fold(options, MySqlConnectOptions::socket);
         if let Some(tunnel) = &self.tunnel {
             return self.open_verified(tunnel, options, call).await;
         }

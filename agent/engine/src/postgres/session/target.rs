@@ -193,7 +193,9 @@ impl Target {
     /// The directory of the socket, if the server's socket can be seen from here.
     fn visible_socket(&self) -> Option<PathBuf> {
         let directory = self.socket.as_ref()?;
-        directory.join(format!(".s.PGSQL.{}", self.port)).exists().then(|| directory.clone())
+        // The driver takes only the directory. A link that appears after this check gets no more than the start of a login.
+        let socket = regent_sys::fs::pin(directory.join(format!(".s.PGSQL.{}", self.port))).ok()?;
+        socket.as_ref().exists().then(|| directory.clone())
     }
 
     /// Boxed, because the future of almost every engine call would otherwise contain this large one.
