@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -57,6 +58,20 @@ def test_persisted_parameters_outlast_a_reclone_and_a_restore(cluster):
     cluster.wait_healthy()
     values = {host: float(cluster.client(host).sql("SELECT @@long_query_time")) for host in cluster.hosts}
     assert [host for host, value in values.items() if value == 3] == [replica]
+
+
+@pytest.mark.engines("postgres")
+def test_alter_system_outlasts_an_immediate_stop_and_its_reset_shows_as_drift():
+    with started(3) as cluster:
+        for value, commands in ((9, ["switchover"]), (10, ["stop", "start"]), (11, ["switchover"]), (12, ["stop", "start"])):
+            host = cluster.wait_healthy()
+            cluster.admin_sql(host, f"ALTER SYSTEM SET temp_buffers = '{value}MB'")
+            for command in commands:
+                cluster.ctl(command, *([] if command == "start" else ["--yes"]))
+            cluster.wait_healthy()
+            assert cluster.admin_sql(host, "SHOW temp_buffers") == f"{value}MB"
+        cluster.admin_sql(host, "ALTER SYSTEM RESET temp_buffers")
+        assert "temp_buffers stays '12MB' after ALTER SYSTEM RESET" in cluster.ctl("parameters")
 
 
 @pytest.mark.engines("mysql", "mariadb")
@@ -123,6 +138,26 @@ def test_replica_uploads_what_a_promoted_clone_lacks_after_an_outage_of_the_repo
         cluster.ctl("restore", "--undo", "--yes")
         cluster.wait_healthy()
         cluster.ctl("restore", "--done", "--yes")
+
+
+def test_simultaneous_dry_runs_get_their_own_plans(cluster):
+    primary, targets = cluster.wait_healthy(), [now() for _ in range(3)]
+
+    def plan(at):
+        return wait_for("the plan", lambda: cluster.ctl("restore", "--at", at, "--member", primary.name, "--dry-run"))
+
+    with ThreadPoolExecutor(len(targets)) as pool:
+        for at, text in zip(targets, pool.map(plan, targets), strict=True):
+            assert f"committed up to {at[:19]}" in text
+
+
+@pytest.mark.engines("postgres")
+def test_undo_says_if_it_cannot_keep_the_current_passwords(cluster):
+    primary = cluster.wait_healthy()
+    wait_for("the restore", lambda: cluster.ctl("restore", "--latest", "--member", primary.name, "--yes"))
+    unreadable = "\\c postgres\nCREATE SCHEMA IF NOT EXISTS regent_declared; CREATE TABLE regent_declared.objects ()"
+    cluster.admin_sql(cluster.wait_healthy(), unreadable)
+    assert "passwords and locks may be older ones" in cluster.ctl("restore", "--undo", "--yes")
 
 
 def test_new_journal_has_the_requests_that_each_older_member_answered():

@@ -18,6 +18,7 @@ type Saved = (u64, u64, AccountSnapshot);
 
 const SNAPSHOT_FILE: &str = "restore-accounts.json";
 const NOTES_FILE: &str = "restore-accounts.log";
+const NO_SNAPSHOT: &str = "the replaced server did not list its accounts, so passwords and locks may be older ones: check them";
 /// A damaged server must not hold up the restore that is to replace it.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -34,7 +35,14 @@ pub(crate) async fn save(shared: &Shared, engine: &dyn DatabaseEngine, life: u64
     let (dir, snapshot) = (shared.agent_dir.clone(), snapshot.await);
     let stored = blocking(move || {
         [NOTES_FILE, SNAPSHOT_FILE].into_iter().try_for_each(|file| fs::if_exists(fs::remove_file(dir.join(file))).map(drop))?;
-        Ok(snapshot.map_or(Ok(()), |json| write_private(&dir.join(SNAPSHOT_FILE), json))?)
+        match snapshot {
+            Some(json) => Ok(write_private(&dir.join(SNAPSHOT_FILE), json)?),
+            None if swap.is_some() => {
+                tracing::warn!("{NO_SNAPSHOT}");
+                Ok(write_private(&dir.join(NOTES_FILE), format!("Note: {NO_SNAPSHOT}\n"))?)
+            }
+            None => Ok(()),
+        }
     });
     if let Err(error) = stored.await {
         tracing::warn!(%error, "Cannot save the current passwords for the restored data");
