@@ -241,6 +241,8 @@ reasons! {
         "Set `ifBackupsExist` to `Restore` or to `StartEmpty`.";
     ArchiveCatchingUp: "A new primary lacks the WAL or binlog that follows the archive, so a replica uploads it.",
         "Wait. If no replica has it, a gap is reported and a base backup follows.";
+    LossUnknown: "A failover may have lost writes, and the former primary's last position is unknown.",
+        "Compare the data with the applications' records.";
 }
 
 impl Reason {

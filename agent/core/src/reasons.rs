@@ -116,6 +116,12 @@ impl HistoryEntry {
     pub(crate) fn causes(&self) -> Reasons {
         Reasons::parse(&self.why)
     }
+
+    /// Whether writes may be lost beyond those that `lost` counts.
+    #[must_use]
+    pub fn has_uncounted_loss(&self) -> bool {
+        self.causes().has_any(&[Reason::LossUnknown, Reason::TransactionSkipped])
+    }
 }
 
 impl Phase {

@@ -105,11 +105,20 @@ pub(crate) fn history(view: &ClusterView) -> String {
             Cell::new(variant_name(&entry.outcome)).fg(color),
             number_cell(milliseconds(entry.until_writable_ms())),
             Cell::new(phases(entry)),
-            number_cell(if entry.lost == 0 { "0".to_owned() } else { format_log_amount(entry.lost, view) }),
+            number_cell(loss(entry, view)),
             Cell::new(&entry.why),
         ]);
     }
     format!("{table}\n")
+}
+
+fn loss(entry: &HistoryEntry, view: &ClusterView) -> String {
+    match (entry.lost, entry.has_uncounted_loss()) {
+        (0, false) => "0".to_owned(),
+        (0, true) => "unknown".to_owned(),
+        (lost, false) => format_log_amount(lost, view),
+        (lost, true) => format!("{} or more", format_log_amount(lost, view)),
+    }
 }
 
 /// Formats the phase durations as `fence 12.5 ms, promote 21 ms`.
@@ -317,6 +326,8 @@ fn new_table(header: &[&str]) -> Table {
 
 #[cfg(test)]
 mod tests {
+    use regent_core::Reason;
+
     use super::*;
 
     #[test]
@@ -330,10 +341,23 @@ mod tests {
 
     #[test]
     fn synchronous_replica_that_does_not_apply_is_not_shown_as_in_sync() {
-        let why_not = regent_core::Reason::ApplierStopped.tag("error 1005");
+        let why_not = Reason::ApplierStopped.tag("error 1005");
         let mut view = ClusterView { members: vec![MemberView { why_not, ..synchronous_replica() }], ..ClusterView::default() };
         view.sync.mode = SyncMode::Sync;
         assert!(cluster(&view).contains(" no  "), "{}", cluster(&view));
+    }
+
+    #[test]
+    fn loss_that_was_not_counted_is_not_shown_as_none() {
+        let entry = |why: String| -> HistoryEntry {
+            let fields = serde_json::json!({
+                "epoch": 2, "member": 1, "reason": "forced", "at_ms": 0, "outcome": "served", "phases_ms": {}, "lost": 0, "why": why
+            });
+            serde_json::from_value(fields).unwrap()
+        };
+        let [unknown, skipped] = [Reason::LossUnknown, Reason::TransactionSkipped].map(|reason| entry(reason.tag("x")));
+        let shown = [unknown, skipped, entry(String::new())].map(|entry| loss(&entry, &ClusterView::default()));
+        assert_eq!(shown, ["unknown", "unknown", "0"]);
     }
 
     fn synchronous_replica() -> MemberView {

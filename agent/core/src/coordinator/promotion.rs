@@ -34,18 +34,18 @@ impl Replacement {
 impl Coordinator {
     /// Estimates the data loss: the former primary's reported writes that `candidate` lacks, plus its probable writes since that
     /// report. A final position needs no estimate.
-    fn estimated_loss(&self, now: Clocks, candidate: &Position) -> u64 {
+    fn estimated_loss(&self, now: Clocks, candidate: &Position) -> Option<u64> {
         if let Some(last) = self.replacement.as_ref().and_then(|replacement| replacement.final_position.as_ref()) {
-            return candidate.missing_from(last).unwrap_or(0);
+            return Some(candidate.missing_from(last).unwrap_or(0));
         }
-        let Some((reported_at, position)) = self.timed_primary_position() else { return 0 };
+        let (reported_at, position) = self.timed_primary_position()?;
         let known = candidate.missing_from(position).unwrap_or(0);
         let former = self.replacement.as_ref().and_then(|replacement| self.reports.get(&replacement.former_primary));
         let ended = former.filter(|last| last.report.position.is_none()).map_or(now, |last| last.at);
         let unreported = ended.at_most_since(reported_at) + self.state.settings.renew_interval();
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         let estimated = (self.write_rate * unreported.as_secs_f64()).ceil() as u64;
-        known.saturating_add(estimated)
+        Some(known.saturating_add(estimated))
     }
 
     /// The most that a replica of this epoch has received and `candidate` lacks. The primary may have died before it reported that.
@@ -71,7 +71,8 @@ impl Coordinator {
         let answer = replacement.answers.get(&member);
         let origin = answer.map_or_else(|| report.origin.clone(), |timed| timed.answer.origin.clone());
         let may_lose = forced || self.state.sync.mode == SyncMode::Async;
-        let lost = if may_lose { self.estimated_loss(now, &min_position).max(self.received_beyond(&min_position)) } else { 0 };
+        let estimate = if may_lose { self.estimated_loss(now, &min_position) } else { Some(0) };
+        let lost = if may_lose { estimate.unwrap_or(0).max(self.received_beyond(&min_position)) } else { 0 };
         let restart = member == replacement.former_primary;
         let reason = match (restart, forced) {
             (true, _) => PromotionReason::Restart,
@@ -80,7 +81,11 @@ impl Coordinator {
         };
         let version_note =
             self.version_conflict(member, replacement.former_primary).map(|note| format!("; {note}")).unwrap_or_default();
-        let loss_note = if forced { self.describe_loss(now, replacement.former_primary, &min_position) } else { String::new() };
+        let loss_note = match estimate {
+            None if forced || !restart => format!("; {}", Reason::LossUnknown.tag("the amount of lost data is unknown")),
+            _ if forced => self.describe_loss(now, replacement.former_primary, &min_position),
+            _ => String::new(),
+        };
         let loss_note = match answer.and_then(|timed| timed.answer.unfit.as_ref()) {
             Some(Ineligible::For(reason)) if forced => format!("{loss_note}; {member}: {reason}"),
             _ => loss_note,

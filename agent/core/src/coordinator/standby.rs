@@ -188,12 +188,11 @@ impl Coordinator {
     /// counted, so the suffix gives its last known position instead.
     pub(super) fn describe_loss(&self, now: Clocks, former: MemberId, resumed: &Position) -> String {
         match self.timed_primary_position() {
-            None => "; the amount of lost data is unknown".to_owned(),
             Some((at, position)) if former.is_source() => {
                 let age = now.at_least_since(at).as_secs_f64();
                 format!("; the source was at {position} {age:.1} s earlier, and this cluster continues from {resumed}")
             }
-            Some(_) => String::new(),
+            _ => String::new(),
         }
     }
 
