@@ -66,7 +66,7 @@ pub(crate) fn connect(
         bail!("the supervisor was connected twice");
     }
     let listener = Listener {
-        oom_kills: OomKills::new(),
+        oom_kills: OomKills::watch(),
         shared: Arc::clone(shared),
         engine,
         departure,
