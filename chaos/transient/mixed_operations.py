@@ -24,6 +24,10 @@ class Step:
     target: Host
     last_operation: int
 
+    @property
+    def is_repository_down(self) -> bool:
+        return self.cluster.bucket.mode == "Unavailable"
+
     def attempt(self, *args: str) -> str:
         """The error, or nothing."""
         return error_of(lambda: self.cluster.secure_ctl(*args))
@@ -45,7 +49,8 @@ class Step:
 
 def switchover(step: Step) -> Check:
     epoch = step.read("list")["epoch"]
-    error = step.attempt("switchover", "--to", step.target.name, "--yes")
+    # A clone that the archive has not reached is promoted only by force.
+    error = step.attempt("switchover", "--to", step.target.name, "--yes", *(["--force"] if step.is_repository_down else []))
 
     def check() -> None:
         served = [entry for entry in step.read("history") if entry["epoch"] > epoch and entry["outcome"] == "served"]
@@ -141,3 +146,4 @@ def cancelled_restore(step: Step) -> Check:
 
 # With the seconds that each usually takes, within which the fault strikes.
 OPERATIONS = {switchover: 1, restart: 12, reclone: 5, backup: 8, durability: 1, rollback: 2, cancelled_restore: 3}
+NEED_REPOSITORY = (backup, cancelled_restore)
