@@ -17,7 +17,6 @@ from commands import error_of, run, wait_for
 from machine import POSTGRES, directory
 from workload import Writer, writing
 
-# "Interrupted while in recovery" is left out: PostgreSQL also logs it after pg_rewind.
 UNCLEAN = re.compile("Killing the server|terminated by signal|killed by the supervisor|interrupted;|Starting.* crash recovery")
 
 
@@ -88,7 +87,10 @@ def no_crash(cluster):
     sizes = {member.home / "log": (member.home / "log").stat().st_size for member in cluster.members}
     yield
     for log, size in sizes.items():
-        assert not UNCLEAN.findall(log.read_bytes()[size:].decode(errors="replace")), log
+        text = log.read_bytes()[size:].decode(errors="replace")
+        assert not UNCLEAN.findall(text), log
+        # A crashed PostgreSQL replica logs this, but so does a rewound one.
+        assert "interrupted while in recovery" not in text or "Reclone" in text, log
 
 
 def notifications(cluster):

@@ -62,8 +62,13 @@ impl Kubectl {
 /// Runs a command to completion. On failure, the error contains the standard error.
 pub(super) async fn run(mut command: Command, deadline: Duration) -> Result<String> {
     let line = format!("{command:?}");
-    let output = tokio::task::spawn_blocking(move || command.stdin(Stdio::null()).output());
-    let output = timeout(deadline, output).await.with_context(|| format!("{line} did not end within {deadline:?}"))?;
+    let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let child = child.with_context(|| format!("run {line}"))?;
+    let pid = rustix::process::Pid::from_child(&child);
+    let output = timeout(deadline, tokio::task::spawn_blocking(|| child.wait_with_output())).await;
+    // A script that ran on could switch a node during a later round.
+    let output = output.inspect_err(|_| _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL));
+    let output = output.with_context(|| format!("{line} did not end within {deadline:?}"))?;
     let output = output.context("wait for a program")?.with_context(|| format!("run {line}"))?;
     if !output.status.success() {
         bail!("{line} failed ({}): {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
