@@ -105,8 +105,10 @@ fn aggregate(rows: &[Row], root: &Root<'_>) -> String {
         |name: &str| rows.iter().any(|row| row.optional("index_name") == Some(root.name) && row.text("column_name") == name);
     // A BLOB would be read from other pages, and a virtual column would be computed.
     let plain = rows.iter().filter(|row| Column::parse(row, false).is_some() && !row.text("extra").contains("VIRTUAL"));
-    let other = plain.map(|row| row.text("column_name")).find(|name| root.is_clustered && !is_key(name));
-    other.map_or_else(|| "SUM(1)".to_owned(), |name| format!("SUM(LENGTH({}))", identifier(name)))
+    let others = plain.filter(|row| root.is_clustered && !is_key(row.text("column_name")));
+    // A long string may be on other pages too.
+    let shortest = others.min_by_key(|row| row.number("character_octet_length"));
+    shortest.map_or_else(|| "SUM(1)".to_owned(), |row| format!("SUM(LENGTH({}))", identifier(row.text("column_name"))))
 }
 
 /// Splits `database/table#p#partition#sp#subpartition`.
