@@ -52,7 +52,7 @@ pub struct Gateway {
 
 impl Service for Gateway {
     fn handle_request(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
-        Box::pin(async move { Box::pin(self.route(request)).await.unwrap_or_else(Problem::reply) })
+        Box::pin(async move { self.route(request).await.unwrap_or_else(Problem::reply) })
     }
 
     fn timeout(&self) -> Duration {

@@ -6,7 +6,7 @@
 use regent_core::Reason;
 use regent_core::health::{Answer, Health};
 use regent_core::message::{Role, ServerStatus};
-use regent_core::state::{Phase, SyncMode};
+use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView};
 
 use crate::lag::{LagError, LagLimit};
@@ -86,7 +86,7 @@ impl Check {
         // Reads go on without a quorum, unless the check asks for recent data.
         let replica = is_wanted && health.readable.known() != Some(false);
         let replicates = is_wanted && !health.is_stale();
-        let in_sync = member.in_sync_set && cluster.sync.mode == SyncMode::Sync;
+        let in_sync = cluster.is_synchronous(member);
         Ok(match self {
             Self::Primary => primary,
             Self::Replica => replica,

@@ -3,7 +3,7 @@
 use regent_core::health::{Health, json_with_health};
 use regent_core::message::{Role, ServerStatus};
 use regent_core::serving::Serving;
-use regent_core::state::{HistoryEntry, SyncMode};
+use regent_core::state::HistoryEntry;
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, MemberId};
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ pub(crate) fn member_json(member: &MemberView, cluster: &ClusterView, facts: &Se
     }
     if member.is_current_replica(cluster.epoch) {
         set("replication_state", json!("streaming"));
-        if in_sync(member, cluster) {
+        if cluster.is_synchronous(member) {
             set("sync_standby", json!(true));
             set("quorum_standby", json!(true));
         }
@@ -97,17 +97,13 @@ pub(crate) fn find_member(view: &ClusterView, text: &str) -> Option<MemberId> {
     by_name.or_else(by_id).map(|member| member.id)
 }
 
-fn in_sync(member: &MemberView, cluster: &ClusterView) -> bool {
-    member.in_sync_set && cluster.sync.mode == SyncMode::Sync
-}
-
 fn replication(replica: &MemberView, cluster: &ClusterView) -> Value {
     json!({
         "application_name": replica.name,
         "client_addr": host_port(&replica.database_address).0,
         "state": "streaming",
-        "sync_state": if in_sync(replica, cluster) { "quorum" } else { "async" },
-        "sync_priority": u8::from(in_sync(replica, cluster)),
+        "sync_state": if cluster.is_synchronous(replica) { "quorum" } else { "async" },
+        "sync_priority": u8::from(cluster.is_synchronous(replica)),
     })
 }
 

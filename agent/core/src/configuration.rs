@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::server_settings::canonical_name;
 
@@ -145,6 +146,16 @@ impl Configuration {
 
     fn historic_values(&self) -> impl Iterator<Item = &String> {
         self.history.iter().flat_map(|revision| &revision.changes).flat_map(|change| change.old.iter().chain(&change.new))
+    }
+}
+
+/// Adds the plain values of a document under dotted keys that begin with `prefix`.
+pub fn flatten(prefix: &str, document: &Value, values: &mut Values) {
+    let key = |name: &str| if prefix.is_empty() { name.to_owned() } else { format!("{prefix}.{name}") };
+    match document {
+        Value::Object(fields) => fields.iter().for_each(|(name, value)| flatten(&key(name), value, values)),
+        Value::String(text) => drop(values.insert(prefix.to_owned(), text.clone())),
+        other => drop(values.insert(prefix.to_owned(), other.to_string())),
     }
 }
 

@@ -59,6 +59,12 @@ impl ClusterView {
         members.max_by_key(|member| member.id)
     }
 
+    /// Whether commits count the acknowledgements of `member` now.
+    #[must_use]
+    pub fn is_synchronous(&self, member: &MemberView) -> bool {
+        member.in_sync_set && self.sync.mode == crate::state::SyncMode::Sync
+    }
+
     /// [`MemberView::estimated_failover_ms`] of the quickest candidate.
     #[must_use]
     pub fn estimated_failover_ms(&self) -> Option<u64> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use regent_client::Method;
+use regent_core::configuration;
 use serde_json::{Map, Value};
 
 use crate::args::Output;
@@ -66,21 +67,9 @@ fn build_patch(assignments: &[String]) -> Result<Value, Failure> {
 }
 
 fn flatten(settings: &Value) -> BTreeMap<String, String> {
-    fn walk(prefix: &str, value: &Value, lines: &mut BTreeMap<String, String>) {
-        match value {
-            Value::Object(fields) => {
-                for (name, value) in fields {
-                    let name = if prefix.is_empty() { name.clone() } else { format!("{prefix}.{name}") };
-                    walk(&name, value, lines);
-                }
-            }
-            Value::String(text) => drop(lines.insert(prefix.to_owned(), text.clone())),
-            other => drop(lines.insert(prefix.to_owned(), other.to_string())),
-        }
-    }
     // The API omits `stall_tolerance_ms` while it is 0, so start with that default.
     let mut found = BTreeMap::from([("stall_tolerance_ms".to_owned(), "0".to_owned())]);
-    walk("", settings, &mut found);
+    configuration::flatten("", settings, &mut found);
     found
 }
 

@@ -104,7 +104,7 @@ fn not_ready_reason(view: &ClusterView, id: MemberId) -> Option<String> {
         Role::Witness => (true, ""),
         Role::Replica if !regent_core::health::Health::of(me, view).has_all_data.is_yes() => (false, "it does not replicate yet"),
         Role::Replica if view.sync.mode == SyncMode::Async => (true, ""),
-        Role::Replica => (me.in_sync_set && view.sync.mode == SyncMode::Sync, "it is not in the sync set yet"),
+        Role::Replica => (view.is_synchronous(me), "it is not in the sync set yet"),
         _ if view.primary.is_some_and(|primary| primary != id) => (false, "it does not replicate yet"),
         _ => (me.writable, &*view.status),
     };

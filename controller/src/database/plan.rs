@@ -242,6 +242,10 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
         (false, true) => &[0, 2, 1, 3],
     };
     let problem = order.iter().find_map(|index| checks[*index].1.as_ref().err().map(|(_, message)| message.clone()));
+    let problem = match (&checks[0].1, problem) {
+        (Err(("Standby", role)), Some(other)) if *role != other => Some(format!("{role}; {other}")),
+        (_, problem) => problem,
+    };
     let restoring = restore.as_ref().filter(|restore| !restore.over).map(|restore| restore.says.clone());
     let upgrade = rollout.upgrade.as_ref().map(|upgrade| upgrade.says.clone());
     let summary = problem

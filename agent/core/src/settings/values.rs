@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{InitialSettings, Settings};
-use crate::configuration::Values;
+use crate::configuration::{Values, flatten};
 use crate::ids::EngineKind;
 
 /// The other settings are derived from these, so a reader should always see them.
@@ -29,7 +29,7 @@ impl Settings {
         document["max_backlog_ms"] = json!(self.max_backlog_ms);
         document["stall_tolerance_ms"] = json!(self.stall_tolerance_ms);
         let mut values = Values::new();
-        flatten("settings".to_owned(), &document, &mut values);
+        flatten("settings", &document, &mut values);
         for key in values.clone().into_keys().filter(|key| !ALWAYS_LISTED.contains(&key.as_str())) {
             let mut fewer = values.clone();
             fewer.remove(&key);
@@ -63,14 +63,6 @@ impl Settings {
             *name.split('.').fold(&mut document, |node, name| &mut node[name]) = value;
         }
         Ok(document)
-    }
-}
-
-fn flatten(key: String, value: &Value, values: &mut Values) {
-    match value {
-        Value::Object(fields) => fields.iter().for_each(|(name, value)| flatten(format!("{key}.{name}"), value, values)),
-        Value::String(text) => drop(values.insert(key, text.clone())),
-        other => drop(values.insert(key, other.to_string())),
     }
 }
 

@@ -236,7 +236,7 @@ async fn resume(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal:
     let (directory, started) = (config.directory.clone(), Instant::now());
     let hint = match (args.source.is_pod(), &journal.unit) {
         (true, _) => "this pod retries; to roll back, set the annotation regent.dev/existing-data: return".to_owned(),
-        (false, Some(_)) => "it has failed".to_owned(),
+        (false, Some(_)) => "the adoption did not complete".to_owned(),
         (false, None) => format!("repeat `regent adopt {}`, or add --undo to roll back", args.source),
     };
     if journal.step == Step::Adopted {

@@ -67,6 +67,18 @@ pub(in crate::database) fn condition_summary(plan: &Plan, type_: &str) -> String
 }
 
 #[test]
+fn standby_with_one_member_says_both() {
+    let postgres = database(json!({ "engine": "postgres", "members": 1 }));
+    let mut observed = healthy_state(&postgres);
+    let (view, text) = (observed.view.as_mut().unwrap(), str::to_owned);
+    view.members[0] = Member { id: 0, name: text("east"), state: text("running"), standing: text("site"), ..Member::default() };
+    view.members.truncate(2);
+    view.primary = Some(0);
+    let says = plan(&postgres, &observed, NOW).status.says;
+    assert!(says.starts_with("standby of east; "), "{says}");
+}
+
+#[test]
 fn plan_creates_the_objects_of_a_new_database_and_is_empty_for_an_up_to_date_one() {
     let postgres = database(json!({ "engine": "postgres" }));
     let first = plan(&postgres, &ObservedState::default(), NOW);

@@ -104,7 +104,10 @@ fn check_candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&Member
     // Any `needed` members of the sync set (the synchronous replicas) include one that has every acknowledged write.
     let needed = if is_sync { view.sync.members.len().saturating_sub(acks) + 1 } else { 1 };
     if replicas.len() < needed {
-        return Ok(failed(format!("too few healthy replicas for a failover: {} of {needed}", replicas.len()), REMEDY_REPAIR));
+        return Ok(failed(
+            format!("a failover may fail: it needs {needed} healthy replicas, and has {}", replicas.len()),
+            REMEDY_REPAIR,
+        ));
     }
     require_direct_replies(facts, &replicas, needed)?;
     // Find a replica whose tags allow its promotion. The API does not show tags such as `nofailover`, but it gives a failover
