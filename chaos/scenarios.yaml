@@ -4,6 +4,7 @@
 #   engines  default: all three
 #   needs    root, nodes, micromamba, ipv6; an unmet need is a skip, which fails
 #   seconds  expected duration on two cores, with BUILD=dev and cached servers; a run prints the actual one
+#            (without reruns, and the first build of Kubernetes, its CSI sidecars and the root file systems)
 #   run      shell command, run in the checkout with $ENGINE and $SEED; its exit status is the verdict (chaos/verdict.sh)
 
 # CI must end within 60 minutes. The other 31 are for the build, lints, unit tests, engine tests and Kubernetes API tests.
@@ -137,6 +138,7 @@ rows:
     seconds: 360
     run: chaos/transient/run.sh $ENGINE test_older_agents.py -s
   - name: mixed
+    # Each of its 30 operations must end with a record and exit code that match its effect, and lose no acknowledged write.
     needs: [root]
     seconds: 90
     # CI runs a slice.
@@ -171,6 +173,7 @@ rows:
     seconds: 120
     run: regent-chaos suite --engine $ENGINE --power --seed $SEED
   - name: bad-days/full-pools
+    # Both halves together also inject a backup lock, full connection pools, a wrong row and slow replicas.
     needs: [root]
     seconds: 240
     run: REGENT_LIVE_HALF=0 chaos/test.sh --test live 'operational_faults::' -- --nocapture
@@ -184,6 +187,7 @@ rows:
     seconds: 420
     run: REGENT_LIVE_HALF=0 REGENT_LIVE_ENGINES="postgres $ENGINE" chaos/test.sh --test live 'operational_faults::' -- --nocapture
   - name: members
+    # REGENT_LIVE_KEEP=1 keeps its files.
     seconds: 150
     run: chaos/test.sh --test live 'members::' -- --nocapture
   - name: demo
@@ -219,14 +223,17 @@ rows:
     seconds: 420
     run: WITH_S3=1 chaos/manual/fresh.sh $ENGINE test_drills.py -s
   - name: stock/applications
+    # MediaWiki and WordPress.
     needs: [root]
     seconds: 200
     run: WITH_STOCK=1 chaos/manual/fresh.sh $ENGINE test_stock.py
   - name: stock/adoption
+    # Servers with the files in chaos/manual/templates.
     needs: [root]
     seconds: 360
     run: chaos/manual/fresh.sh $ENGINE test_stock_adoption.py
   - name: operations
+    # A stock pool writes through the proxy meanwhile.
     needs: [root, micromamba]
     seconds: 660
     run: WITH_S3=1 DATA_VOLUME=4g STOCK_POOL=$(chaos/apps/install.sh go)/go/client chaos/manual/fresh.sh $ENGINE test_operations.py -s
@@ -280,6 +287,7 @@ rows:
     seconds: 180
     run: chaos/data/run.sh $ENGINE ../console/test_journal.py
   - name: console
+    # SCREENSHOTS=/directory saves each screen.
     needs: [root, micromamba]
     seconds: 300
     run: chaos/console/prepare.sh && chaos/data/run.sh $ENGINE ../console/test_browser.py
@@ -298,10 +306,12 @@ rows:
 
   # Security
   - name: connection-flood
+    # Requires a failover and a reclone beside 10,000 idle connections.
     needs: [root]
     seconds: 90
     run: chaos/test.sh --test live 'connection_flood::' -- --nocapture
   - name: key-rotation
+    # One member is down meanwhile.
     needs: [root]
     seconds: 120
     run: chaos/test.sh --test live credentials::every_key -- --nocapture
@@ -358,6 +368,7 @@ rows:
 
   # Backup and restore
   - name: archive
+    # Checks Regent's reader against mysqlbinlog, mariadb-binlog and pg_waldump.
     needs: [root]
     seconds: 60
     run: chaos/test.sh --test live 'archive::' -- --nocapture
@@ -378,6 +389,7 @@ rows:
     seconds: 150
     run: regent-chaos restore --engine $ENGINE --by-transaction
   - name: restore/values
+    # Restores to 22 points in time that SEED chooses.
     needs: [root]
     seconds: 300
     run: chaos/data/run.sh $ENGINE test_values.py -s
@@ -391,6 +403,8 @@ rows:
     seconds: 330
     run: chaos/data/run.sh $ENGINE test_logins.py
   - name: restore-soak
+    # An encrypted repository is unreachable, slow or full, or drops its replies. SEED rotates through all pairs of these and
+    # the cluster's faults. A failed round keeps its files. Finally, Regent must report a gap and take a new backup.
     needs: [root]
     seconds: 180
     run: regent-chaos restore-soak --engine $ENGINE --rounds 2 --seed $SEED

@@ -1,4 +1,8 @@
 //! Benchmark results, as JSON and as tables.
+//!
+//! The JSON report shares `engine`, `rounds`, `acknowledged`, `lost`, `double_writers`, `stuck`, `events` and `gap_ms` with the
+//! demo and the soak test. It adds `gap_ms_by_kind`, `phases_ms`, `floor_ms`, `floor_switchover_ms`, `footprint`, `peer` and
+//! `conditions`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,19 @@
-"""Runs a row of health_table.py, and compares each claim of each surface with the truth of its moment."""
+"""Runs a row of health_table.py, and compares each claim of each surface with the truth of its moment.
+
+The engine's own client writes four rows a second, and asks each server what it has received and applied. Every one or two
+seconds, the test reads each surface that reports health (`chaos/blackbox/health_surfaces.py`), on Kubernetes also conditions,
+`status.copies`, labels, readiness, Services and the disruption budget. The controllers run on a node that no row stops.
+
+A row prints the longest time for which one of these contradicts the truth, during the fault or its repair, and fails above 10
+s.
+
+* Unknown is not green. A member that is cut off from the other agents may be unknown, and its own `/replica`, `/read-only`,
+  `/readiness` and router may go on serving reads.
+* An alert also gets its documented delay, and a pod's readiness 20 s for the kubelet's probes.
+* After repeated crashes, failed starts or applier errors, `replica_unhealthy` may go on firing.
+* A replica with a corrupt page may be green until its first crash, and not again before its reclone.
+* `backup status` must never say that nothing can be restored.
+"""
 
 import functools
 import itertools

@@ -1,4 +1,8 @@
-"""The faults that every health surface must agree about, and what a platform provides to inject them."""
+"""The faults that every health surface must agree about, and what a platform provides to inject them.
+
+The two that fill a disk run only on hosts, because the test's Kubernetes has no volumes of a fixed size. To add a fault, give a
+`Row` a function that returns a context manager.
+"""
 
 import functools
 import os

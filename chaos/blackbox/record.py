@@ -2,6 +2,9 @@
 
 The clients decide the order of the changes to each row, so no expected value comes from a server. A database only tells which
 changes it has of those that were in flight, or whose outcome is unknown.
+
+A database must have every change acknowledged before the recovery target, none sent after it, and exactly the values that
+follow. MariaDB may end 250 ms late, or at the next whole second if the restore warns of that. No restore may have a hole.
 """
 
 import itertools

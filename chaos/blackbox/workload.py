@@ -1,4 +1,9 @@
-"""Background load through the engines' own clients, and the check of a database against what they were told."""
+"""Background load through the engines' own clients, and the check of a database against what they were told.
+
+Inserts alone cannot reveal a wrong replay order. `Workload` therefore runs four `Writer`
+clients, which also delete rows and make order-dependent updates to ten shared hot rows. A fifth client creates, alters and
+drops tables.
+"""
 
 import itertools
 import math

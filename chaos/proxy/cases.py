@@ -1,6 +1,8 @@
 """Runs many cases side by side, so that they share one dry run and two switchovers.
 
 A case is a generator. It opens its sessions, and each `yield` waits for the next switchover.
+
+`moves` and `closes` make the usual ones. `closes` checks the client's error, the metric and the line in the dry run.
 """
 
 import re

@@ -1,6 +1,10 @@
 """Generated sessions get the same results across a switchover as on a direct connection, or a retryable error.
 
 `SEED` selects the sessions. `ROUNDS` is the number of switchovers, and `SESSIONS` the number of sessions in each.
+
+Each session meets a switchover at its own point. The test compares values, types, errors and committed rows. A topic in
+`chaos/proxy/topics_*.py` returns steps that create some state and steps that observe it. Sessions of `@plain` topics must move,
+and those of `@hard` topics may be closed.
 """
 
 import itertools

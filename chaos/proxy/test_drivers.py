@@ -1,4 +1,9 @@
-"""The test suites of psycopg and PyMySQL have the same results through the proxy as on a direct connection."""
+"""The test suites of psycopg and PyMySQL have the same results through the proxy as on a direct connection.
+
+They use TLS. `DIFFERENCES` explains each outcome that may differ. The mirror must carry their Debian source packages.
+`DRIVER_SOURCE` names a checkout of the same version instead, and `DRIVER_TESTS` selects tests like `pytest -k`. Left out are
+psycopg's tests that get no server or look for memory leaks, and one test in each suite that uses a fixed port.
+"""
 
 import json
 import os

@@ -14,6 +14,7 @@ from tree_sitter import Language, Node, Parser
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = ("agent/node/src/config.rs", "agent/node/src/config/*.rs", "agent/core/src/settings.rs")
+COMMAND_GROUP = re.compile(r"(?m)^( (?!Internal)\w.*:)\n((?:  .*\n)+)")
 MARKERS = re.compile(r"(<!-- keys of (\w+):[^\n]*-->\n).*?(<!-- end of keys -->)", re.DOTALL)
 
 
@@ -25,6 +26,12 @@ class Key(NamedTuple):
     is_list: bool
     description: str
     default: str
+
+
+def names_only(group: re.Match[str]) -> str:
+    """Each of these commands has a section, which begins with its description."""
+    names = re.findall(r"(?m)^  (\S+)(?:.*( \[alias: \S+\]))?", group[2])
+    return f"{group[1]} {', '.join(name + alias for name, alias in names)}\n"
 
 
 def commands(
@@ -40,8 +47,10 @@ def commands(
     own = OPTION.sub(lambda option: "" if option["long"] in repeated else option[0], own)
     own = re.sub(r"(?m)^  help  .*\n", "", own)
     if len(words) > 1:
-        # The sections of the subcommands follow at once.
-        own = re.sub(r"(?m)^Commands:\n(  .*\n)+", "", own)
+        # The sections of the subcommands follow at once, and the title says as much as a usage without arguments.
+        own = re.sub(rf"(?m)^Commands:\n(  .*\n)+|^Usage: {title}( \[OPTIONS\])?( .COMMAND.)?\n", "", own)
+    else:
+        own = COMMAND_GROUP.sub(names_only, own)
     own = re.sub(r"^\w+:\n+(?=\S|\Z)", "", own, flags=re.MULTILINE)
     own = re.sub(r"\n{3,}", "\n\n", own).replace("Options:\n\n", "Options:\n").strip()
     yield f"{'#' * max(2, len(words))} {title}\n\n```text\n{own}\n```\n" + (f"\nAlso takes {links}.\n" if links else "")

@@ -5,6 +5,17 @@
 //!                                                 pod of a replica ─► primary
 //!   at the end: every acknowledged write in every member's database
 //! ```
+//!
+//! `power-off` and `webhook-down` last until writes resume, and `api-down-kill` until a new primary serves. `drain` evicts
+//! controllers too. `chaos/src/kube/fault.rs` says whether each fault must, may or must not change the epoch. A stuck round
+//! ends the run and keeps all container logs.
+//!
+//! The gaps of `api-down-kill` and `sleep` include the API server's outage and the stop. Three phases follow those of the
+//! cluster's history: `publish` from the promotion to the EndpointSlice update, `connect` until the new primary replies on a
+//! new connection through the ClusterIP, and `arrive` until the first write.
+//!
+//! The JSON report, written after each round, has the demo's fields. It adds `phases_ms`, with quantiles by fault (or `all`)
+//! and phase, and finally `agent_memory_mib`, each agent's working set as the kubelet reports it.
 
 mod addresses;
 mod apply;

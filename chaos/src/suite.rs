@@ -7,6 +7,9 @@
 //!
 //! Each fault prints one line. If a fault times out, cluster views and logs are printed, and the next fault starts on a new
 //! cluster.
+//!
+//! After a completed switchover, the next status must show it on each member that names the same Raft leader and answers within
+//! 500 ms.
 
 mod client_waits;
 mod control;

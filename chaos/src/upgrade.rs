@@ -8,6 +8,12 @@
 //!
 //! Replicas come first, the primary last. The first agent is rolled back once, to check that the older version reads what the
 //! newer one stored.
+//!
+//! The older release keeps its default timings. Each step prints the write gap, the time until all members were healthy, and
+//! the primary.
+//!
+//! The MySQL and MariaDB variants upgrade the servers, the primary last, with a failover between the versions. The first
+//! upgraded MySQL server is rolled back once.
 
 mod older_supervisors;
 mod replication_tls;

@@ -1,4 +1,7 @@
 //! Tests Service updates (publishing), the bootstrap record and Events against a real Kubernetes API server.
+//!
+//! They need `kubectl`, and a cluster of level `api` in `REGENT_TEST_KUBECONFIG`. Without that they fail, unless
+//! `REGENT_LIVE=0` is set.
 
 #[path = "support/server.rs"]
 mod support;

@@ -16,6 +16,10 @@
 //!
 //! The coordinator's orders to members, and Raft proposals, may be delayed, lost, duplicated and reordered. An order can be
 //! delivered for as long as a member would accept it, and any reply may be lost.
+//!
+//! Its clusters range from two members and a witness to four members. It also covers cancelled failovers, `Degraded`, rewinds, reclones,
+//! a change of coordinator, and reboots that lose unsynced data. It checks `no_acknowledged_write_is_lost`, `one_writer`,
+//! `a_promise_is_kept` and `only_the_set_can_acknowledge`.
 
 mod coordinator;
 mod describe;

@@ -1,4 +1,11 @@
 //! Breadth-first exploration of a model. It visits each reachable state once, by a shortest path.
+//!
+//! With `--progress`, a backward search also checks `can_become_well_again`: from every state, some path without further faults
+//! must lead to a serving primary. States that have used the last epoch or ballot within the bounds are exempt. The check
+//! ignores timers, so it does not bound the recovery time.
+//!
+//! With `--strict` there is no `Degraded` mode. One member may be lost for good, or replicas may need a reclone. A replica must
+//! then also be able to acknowledge again, without a failover.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

@@ -3,6 +3,10 @@
 //! The model has no time, so a member may suspect its peer at any moment. That covers cut links, stalls and every fencing delay.
 //! A fence device reports a suspended host as off.
 //! It assumes that the lease and the sync set work as long as the two Raft logs do not fork.
+//!
+//! Each member has its own Raft log. It covers boots, suspensions, agent restarts, unflushed
+//! entries, joint consensus and late power-off commands. It checks `at_most_one_side_continues`, `one_writer`,
+//! `no_acknowledged_write_is_lost` and `a_stale_member_never_fences`.
 
 mod raft;
 mod takeover;

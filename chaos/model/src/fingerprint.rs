@@ -2,6 +2,8 @@
 //!
 //! A collision would merge two states. With 50 million states, the chance of any collision is below 1 in 10,000. The hash has no
 //! seed, so runs are reproducible.
+//!
+//! States are identified by 64-bit fingerprints, so the chance of a collision among 50 million is below 1 in 10,000.
 
 use std::hash::{Hash, Hasher};
 

@@ -9,6 +9,10 @@
 //! ticks. There is no data, so either member may be promoted once the old epoch has ended. An epoch ends when its leases expire
 //! or its primary *vacates* it (permanently stops writing). [`crate::data`] covers quorum fencing, in which replicas stop
 //! acknowledging.
+//!
+//! It covers grants, drifting clocks, suspension, cancelled failovers, elections and a shortened lease, and assumes that Raft
+//! commits in a single order. With `--sole-voter`, the cluster grows from one voter. It checks `one_writer` and
+//! `the_old_epoch_is_fenced`.
 
 mod holder;
 mod leader;

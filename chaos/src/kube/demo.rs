@@ -1,4 +1,14 @@
 //! Runs the Kubernetes scenario, from setup to verdict.
+//!
+//! On another cluster:
+//!
+//! * `kill-server` and `api-down-kill` need `sh` in the database image.
+//! * `kill-container` and `kill-agent` run that image as a privileged pod on the primary's node.
+//! * `power-off` and `power-cut` need `--node-switch`, and take down everything on the node.
+//! * `api-down` and `api-down-kill` need `--api-switch`, which must stop all API servers.
+//! * `upgrade-agent` needs another Regent image in `--next-image`, and `new-version` the database image under a tag that ends
+//!   in `.99`.
+//! * `drain` evicts only the pods of the tested database here.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,5 +1,8 @@
 //! Power cuts, which lose all data that was not synced to disk. In these faults, replicas acknowledge a transaction as soon as it
 //! is in their page cache (`Acknowledge::Memory`).
+//!
+//! A power cut kills the member, discards its unsynced data (`EXT4_IOC_SHUTDOWN`, without a journal flush), and gives the agent
+//! a new boot ID.
 
 use std::time::{Duration, Instant};
 

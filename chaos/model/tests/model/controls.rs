@@ -1,5 +1,20 @@
 //! Negative controls: disabling any safeguard must give a counterexample for the expected predicate. Otherwise the model cannot
-//! detect that failure. The numbered groups follow docs/development/simulation.md.
+//! detect that failure.
+//!
+//! These less obvious rules prove necessary:
+//!
+//! * A deadline that was armed for an older epoch does not cover a newer one.
+//! * A freeze for an older epoch must not prevent the member that the state names from being promoted again
+//!   (`agent/core/tests/protocol/failover.rs`).
+//! * A member's view of the sync set must not go back when its agent restarts (`view-never-goes-back`). Raft's state can
+//!   briefly go back, because it is applied before it is flushed. The member record therefore keeps the newest version that the
+//!   member has acted on (`agent/core/tests/protocol/recloning.rs`). The simulation restarts agents on such older states.
+//!
+//! Three more rules concern acknowledgements from memory (`--memory`):
+//!
+//! * A rebooted member checks its own position at its promotion, because it may have been selected before.
+//! * It counts again only with a position that was read after the reboot.
+//! * If a candidate reboots after its reply, a minimum position that is committed meanwhile must not erase that fact.
 
 use regent_model::{Limits, Safeguard, Safeguards, check};
 
