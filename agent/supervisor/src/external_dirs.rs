@@ -39,7 +39,7 @@ pub use crate::compat::external_dirs::*;
 pub use linked::remove_linked_files;
 use regent_sys::fs;
 pub use tablespaces::{ORIGINAL_LOCATIONS, original_locations, prepare_tablespaces, relink};
-use trees::{copy, create_dir, list_matching, remove_any};
+use trees::{copy, create_dir, create_link, list_matching, remove_any};
 pub(crate) use wal::{keep_wal_link, unlink_old_wal};
 
 /// The subdirectory with the files staged for the next swap.
@@ -164,8 +164,11 @@ pub fn copy_member_files(data: &Path, new: &Path) -> Result<(), Error> {
     let meta = fs::metadata(new).map_err(Error::path("inspect", new))?;
     let owner = account((meta.uid(), meta.gid()));
     for name in list_matching(data, &MEMBER_FILES.map(str::to_owned))? {
-        if !new.join(&name).exists() {
-            copy(&data.join(&name), &new.join(&name), &owner)?;
+        let (from, to) = (data.join(&name), new.join(&name));
+        match fs::read_link(&from) {
+            _ if fs::symlink_metadata(&to).is_ok() => {}
+            Ok(target) => create_link(&target, &to, &owner)?,
+            Err(_) => copy(&from, &to, &owner)?,
         }
     }
     sync_dir(new)

@@ -69,7 +69,9 @@ fn keyring_configuration_is_carried_over_to_the_copy() {
     env.write("data/mysqld.my", "old");
     env.write("data/component_keyring_file.cnf", "old");
     env.write("data.new/component_keyring_file.cnf", "new");
+    fs::symlink("/etc/keys.cnf", env.path("data/component_linked.cnf")).unwrap();
     copy_member_files(&env.path("data"), &env.path("data.new")).unwrap();
+    assert_eq!(fs::read_link(env.path("data.new/component_linked.cnf")).unwrap(), Path::new("/etc/keys.cnf"));
     assert_eq!((env.read("data.new/mysqld.my"), env.read("data.new/ibdata1")), ("old".into(), "new".into()));
     assert_eq!(env.read("data.new/component_keyring_file.cnf"), "new");
 }

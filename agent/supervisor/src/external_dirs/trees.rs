@@ -42,6 +42,11 @@ pub(super) fn create_dir(path: &Path, owner: &Account) -> Result<(), Error> {
     fs::lchown(path, Some(owner.uid), Some(owner.gid)).map_err(Error::path("change the owner of", path))
 }
 
+pub(super) fn create_link(target: &Path, path: &Path, owner: &Account) -> Result<(), Error> {
+    fs::symlink(target, path).map_err(Error::path("link", path))?;
+    fs::lchown(path, Some(owner.uid), Some(owner.gid)).map_err(Error::path("change the owner of", path))
+}
+
 /// Removes a file or a directory tree if it exists. Never follows a symbolic link.
 pub(super) fn remove_any(path: &Path) -> Result<(), Error> {
     match fs::symlink_metadata(path) {

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use regent_sys::fs;
 
-use super::{NEW, Server, account, check, host_path, read_list, remove_any, stage, staged_list_file, write_list};
+use super::{NEW, Server, account, check, create_link, host_path, read_list, remove_any, stage, staged_list_file, write_list};
 use crate::error::Error;
 use crate::files::{remove, sync_dir};
 use crate::protocol::ExternalDir;
@@ -42,8 +42,7 @@ pub(crate) fn keep_wal_link(data: &Path, root: Option<&Path>, new: &Path) -> Res
         return write_list(data, &tablespaces).map(|()| Some(failure));
     }
     remove_any(&own)?;
-    fs::symlink(&target, &own).map_err(Error::path("link", &own))?;
-    fs::lchown(&own, Some(meta.uid()), Some(meta.gid())).map_err(Error::path("change the owner of", &own))?;
+    create_link(&target, &own, &account(server.owner))?;
     Ok(None)
 }
 
