@@ -29,7 +29,7 @@ impl Reconciler {
         if let Some(pod) = pods.items.iter().find(|pod| has_secret(pod)) {
             notes.push(Note::warning("SecretMissing", "Reconcile", format!(
                 "Secret {name} is gone, and with it the passwords of this cluster's servers: restore it from a backup or from \
-                 a running pod (docs/kubernetes/statefulsets.md). It is not regenerated while pod {} may have a copy; if no \
+                 a running pod (docs/backup/disaster-recovery.md). It is not regenerated while pod {} may have a copy; if no \
                  copy is left, scale the StatefulSet to 0 and back: then the servers get new passwords",
                 pod.name_any(),
             )));

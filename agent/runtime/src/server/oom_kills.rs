@@ -28,6 +28,7 @@ impl OomKills {
 
     /// Whether the OOM killer has ended any process recently, and since the last call.
     pub(crate) fn have_grown(&self) -> bool {
+        // Both samples are replaced, so that one kill explains only one exit.
         count().is_some_and(|now| self.shift(now).min(self.shift(now)) < now)
     }
 
