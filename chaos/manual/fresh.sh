@@ -15,7 +15,7 @@ export ENGINE=$1 PROGRAMS=$programs
 
 # Downloads come first, because the namespaces have no outside network.
 if [ -z "${REGENT_MACHINES:-}" ]; then
-  "$repo/chaos/prepare.sh" <(printf '%s\n' dpkg-dev rpm openipmi e2fsprogs)
+  "$repo/chaos/prepare.sh" <(printf '%s\n' dpkg-dev rpm openipmi e2fsprogs zstd)
   machine_image=$("$repo/chaos/rootfs/installed.sh" "$ENGINE")
   PATH=$("$repo/chaos/apps/install.sh" lint)/lint/venv/bin:$PATH
   [ -z "${WITH_S3:-}" ] || install_s3

@@ -1,6 +1,10 @@
 """The example cluster of the manual."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from threading import Thread
 
 from page import execute, init_pid, run
 
@@ -37,6 +41,30 @@ def copy(file: str, directory: str) -> None:
     places = (place.split(":") for place in (file, directory))
     source, target = (Path(f"/proc/{init_pid(host)}/root{path}") for host, path in places)
     (target / source.name).write_bytes(source.read_bytes())
+
+
+class Upload(BaseHTTPRequestHandler):
+    """Takes `PUT /HOST:PATH`, and writes onto the existing file, which keeps its owner and mode."""
+
+    def do_PUT(self) -> None:
+        host, path = self.path.removeprefix("/").split(":")
+        Path(f"/proc/{init_pid(host)}/root{path}").write_bytes(self.rfile.read(int(self.headers["Content-Length"])))
+        self.send_response(204)
+        self.end_headers()
+
+
+@contextmanager
+def scp(host: str) -> Iterator[None]:
+    """Gives this host a stand-in for `scp`, because the machines of fresh.sh have no SSH."""
+    with HTTPServer(("10.0.0.254", 0), Upload) as server:
+        upload = f'curl -fsS -T "$file" "http://10.0.0.254:{server.server_port}/${{!#}}"'
+        script = f'#!/bin/bash -e\nfor file in "${{@:1:$#-1}}"; do {upload}; done'
+        run(host, f"install /dev/stdin /usr/bin/scp <<'EOF'\n{script}\nEOF")
+        Thread(target=server.serve_forever).start()
+        try:
+            yield
+        finally:
+            server.shutdown()
 
 
 def wait_for_members() -> None:

@@ -1,14 +1,17 @@
 """The recovery runbook, pasted in order: damaged tables, a copy, the loss of two hosts and of all, and leaving."""
 
 import json
+import re
 import shlex
 from datetime import UTC, datetime
+from urllib.parse import quote_plus
 
 import commands
 from commands import wait_for
 from dba import ENGINE, HOSTS, IS_POSTGRES
 from hosts import S3, copy
 from page import Page, execute, run
+from stock import file_of
 from test_operations import RELOADABLE, join, megabytes
 from test_packages import INSTALL, at_once
 
@@ -235,10 +238,32 @@ def test_loss_of_all_hosts():
     assert again.returncode == 1 and "nothing was restored" in again.stdout
 
 
-def test_leaving():
+def download_dump(directory):
+    def get(path, *options):
+        key, secret, endpoint = S3.values()
+        login = ("--aws-sigv4", "aws:amz:eu-central-1:s3", "--user", f"{key}:{secret}")
+        return commands.run("curl", "-fsS", *login, *options, f"{endpoint}/backups{path}", quiet=True)
+
+    keys = [""]
+    while more := re.findall("<Key>([^<]+)</Key>", get(f"?marker={quote_plus(keys[-1])}")):
+        keys += more
+    for key in keys:
+        if part := re.search("/dumps/base/[^/]+/(part/.+)", key):
+            get(f"/{key}", "--create-dirs", "-o", directory / part[1])
+
+
+def test_leaving(tmp_path):
     RUNBOOK.paste("Leave Regent")
     lose(*HOSTS)
-    load = "runuser -u postgres -- psql -X -d postgres" if IS_POSTGRES else f"{ENGINE} --binary-mode --comments"
-    run("db2", f"systemctl enable --now {PLAIN_UNIT}; cd /; {load} < /root/shop.sql")
+    page = Page("backup/dumps")
+    download_dump(tmp_path)
+    (tmp_path / "backup.key").write_text(run("db2", "cat backup.key"))
+    page.paste("Export without Regent", values={"for part in": f"cd {tmp_path}; for part in"})
+    assert (tmp_path / "shop.sql").read_bytes() == file_of("db2", "/root/shop.sql").read_bytes()
+
+    run("db2", f"systemctl enable --now {PLAIN_UNIT}")
+    clients = {"postgres": "runuser", "mysql": "mysql", "mariadb": "mariadb"}
+    page.paste("Export and load a dump", values={client: "#" for engine, client in clients.items() if engine != ENGINE})
+    page.assert_all_executed()
     assert as_application("db2", ROWS, 5432 if IS_POSTGRES else 3306) == before["rows"]
     RUNBOOK.assert_all_executed()

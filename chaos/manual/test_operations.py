@@ -10,6 +10,7 @@ import commands
 import pytest
 from commands import step, wait_for
 from dba import (
+    ENGINE,
     HOME,
     HOSTS,
     IS_POSTGRES,
@@ -25,12 +26,13 @@ from dba import (
     sql,
     wait_until_redundant,
 )
-from hosts import S3, copy, succeeds
+from hosts import S3, copy, scp, succeeds
 from page import Page, execute, init_pid, run
 from receiver import Receiver
 from test_packages import INSTALL, SERVER, at_once, deliver_newer_package, epoch_and_servers
 
 PARAMETERS, ADMINISTRATION = Page("operate/database-parameters"), Page("operate/administration")
+ROTATION = Page("security/rotation")
 RELOADABLE = "work_mem" if IS_POSTGRES else "tmp_table_size"
 AT_RESTART = "max_connections" if IS_POSTGRES else "back_log"
 NAMES = {"work_mem": RELOADABLE, "max_connections": AT_RESTART}
@@ -168,6 +170,72 @@ def test_logs():
         run(primary_host(), f"cat {log}* | grep -c 'LOG:  burst'", "60000", poll=True)
     else:
         sql("FLUSH BINARY LOGS")
+
+
+def logs_in(host, user, password):
+    """On this host's own server."""
+    if IS_POSTGRES:
+        address = "/run/regent/db" if user == "regent" else host
+        target = "replication=true -c IDENTIFY_SYSTEM" if user == "regent_m2" else "app -c 'SELECT 1'"
+        result = execute(host, f"PGPASSWORD={password} psql -h {address} -U {user} {target}")
+    else:
+        address = f"-S /run/regent/db/{ENGINE}.sock" if user == "regent" else f"-h {host}"
+        result = execute(host, f"MYSQL_PWD={password} {ENGINE} {address} -u {user} -e 'SELECT 1'")
+    assert result.returncode == 0 or "authentication failed" in result.stdout or "Access denied" in result.stdout, result.stdout
+    return result.returncode == 0
+
+
+def test_rotate_the_ca_the_token_and_regents_passwords():
+    def accept(credentials):
+        """Whether each agent does."""
+        request = "curl -so /dev/null -w '%{http_code}' --cacert /etc/regent/tls/ca.pem"
+        return [execute("db1", f"{request} {credentials} https://10.0.0.{id}:8008/journal").stdout == "200" for id in (1, 2, 3)]
+
+    def token():
+        return f"-H 'Authorization: Bearer {run('db1', 'head -1 /etc/regent/token')}'"
+
+    def passwords():
+        files = {"regent": "admin", "regent_m2": "replication"}
+        return {user: run("db1", f"head -1 /etc/regent/{file}") for user, file in files.items()}
+
+    def logins(accounts):
+        return {logs_in(host, user, password) for host in HOSTS for user, password in accounts.items()}
+
+    run("db1", "cp -r /var/lib/regent/ca old-ca")
+    old_client, new_client = (f"--cert {each}/client.pem --key {each}/client.key" for each in ("old-ca", "/var/lib/regent/ca"))
+    old_token, old_passwords, before = token(), passwords(), epoch_and_servers()
+    assert all(accept(old_client) + accept(old_token)) and logins(old_passwords) == {True}
+    with scp("db1"), pool("rotations"):
+        ROTATION.paste("Add a token", "Passwords of Regent's accounts", "On hosts")
+        copy("db1:/var/lib/regent/ca/ca.pem", f"{HOME}:/etc/regent-proxy")
+        wait_for("the new token", lambda: all(accept(token())))
+        run("db1", "regentctl certs rotate --dir /var/lib/regent/ca --dry-run", poll=True)
+        assert all(accept(old_client) + accept(old_token))
+        ROTATION.paste("Drop the old token", "On hosts")
+        copy("db1:/var/lib/regent/ca/ca.pem", f"{HOME}:/etc/regent-proxy")
+        wait_for("the end of the old credentials", lambda: not any(accept(old_client) + accept(old_token)))
+        wait_for("the end of the old passwords", lambda: logins(old_passwords) == {False})
+        assert all(accept(new_client) + accept(token())) and logins(passwords()) == {True}
+        wait_until_redundant()
+    assert epoch_and_servers() == before
+
+
+def test_change_the_applications_password():
+    def logins(user, password):
+        return {logs_in(host, user, password) for host in HOSTS}
+
+    user, password = "app", run(HOME, "cat /etc/regent/app")
+    # The second change gives PostgreSQL's login its first name back.
+    for new_user in ("app_2" if IS_POSTGRES else "app", "app"):
+        with scp("db1"):
+            assert f"Log in as {new_user}," in ROTATION.paste("Application passwords")
+        (new_password,) = set(at_once("cat /etc/regent/app"))
+        wait_for("the new password", lambda: logins(new_user, new_password) == {True})  # noqa: B023
+        assert logins(user, password) == {True}
+        run("db1", "regentctl passwords change app --file /etc/regent/app --now --yes")
+        wait_for("the end of the old password", lambda: logins(user, password) == {False})  # noqa: B023
+        user, password = new_user, new_password
+    ROTATION.assert_all_executed()
 
 
 def test_restart_parameter():

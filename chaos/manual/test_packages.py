@@ -19,6 +19,8 @@ ENGINE = os.environ.get("ENGINE", "postgres")
 INSTALL = "apt-get install -y ./regent.deb"
 INIT = "regent init --cluster shop"
 SERVER = {"postgres": "postgres", "mysql": "mysqld", "mariadb": "mariadbd"}[ENGINE]
+UPGRADES = Page("operate/rolling-upgrades")
+AGENT_BINARY = "readlink /proc/$(systemctl show -P MainPID regent-agent)/exe"
 PASSWORD = "$(cat /etc/regent/app)"
 CLIENT = (
     f"PGPASSWORD={PASSWORD} exec psql -h db2 -p 6001 -U app -Atq -v ON_ERROR_STOP=1"
@@ -94,25 +96,37 @@ def deliver_newer_package(directory, kind="deb"):
 
 
 def upgrade(writer):
-    agent_binary = "readlink /proc/$(systemctl show -P MainPID regent-agent)/exe"
     before = epoch_and_servers()
     writer.report_gap("db1 rebooted, a switchover back to it, backups started")
     # As on Ubuntu, needrestart restarts services without asking.
     at_once(f"NEEDRESTART_MODE=a {INSTALL}")
     writer.report_gap("the package was upgraded on all machines at once")
-    assert set(at_once(agent_binary)) == {"/usr/bin/regent (deleted)"}
+    assert set(at_once(AGENT_BINARY)) == {"/usr/bin/regent (deleted)"}
 
     # The old archiver must still be able to start its children.
     bases = verified_backups()
     run("db1", "regentctl backup now")
     wait_for("a base backup", lambda: verified_backups() > bases)
 
-    for host in reversed(HOSTS):
-        run(host, "systemctl reload regent-agent && systemctl try-restart regent-archive")
+    UPGRADES.paste("Restart an agent")
+    assert run("db2", AGENT_BINARY) == "/usr/bin/regent"
+    UPGRADES.paste("Upgrade the agent without a failover")
     wait_for_members()
     writer.report_gap("the new agents run")
-    assert set(at_once(agent_binary)) == {"/usr/bin/regent"}
+    assert set(at_once(AGENT_BINARY) + at_once(AGENT_BINARY.replace("agent", "archive"))) == {"/usr/bin/regent"}
     assert epoch_and_servers() == before
+
+
+def downgrade(writer):
+    before = epoch_and_servers()
+    UPGRADES.paste("Downgrade an agent")
+    run("db3", AGENT_BINARY, "/usr/bin/regent", poll=True)
+    wait_for_members()
+    writer.report_gap("an agent was downgraded")
+    run("db3", "journalctl -u regent-agent", "…Handing the server over to the next agent…")
+    assert run("db3", "dpkg-query -Wf '${Version}' regent") == run("db3", "dpkg-deb -f regent-previous.deb Version")
+    assert epoch_and_servers() == before
+    UPGRADES.assert_all_executed()
 
 
 def purge_and_reinstall():
@@ -139,8 +153,10 @@ def test_packages(tmp_path):
         bring_back_db1()
         start_backups()
         check_doctor()
+        run("db3", "cp regent.deb regent-previous.deb")
         deliver_newer_package(tmp_path)
         upgrade(writer)
+        downgrade(writer)
     purge_and_reinstall()
     writer.check(sql)
     step(f"{ENGINE}: a cluster {installed:.0f} s after the .deb, a killed primary survived after {survived:.0f} s (goal: 120 s)")

@@ -161,13 +161,15 @@ def test_adopt(empty_hosts: None) -> None:
     )
     sql(CREATE_ORDERS, port=5432)
     page = Page("migrate/in-place")
-    page.paste("Prepare the configuration", "Do a dry run", "Adopt the server", "Start the replicas", "Check")
+    page.paste("Adopt by hand")
+    Page("start/linux-manual").paste("Check")
     assert [orders(member, 5432) for member in (1, 2, 3)] == [ORDERS] * 3
     assert sql("SHOW work_mem", member=2, port=5432) == "7MB"
     run("db1", 'members=$(regentctl list); echo "$members"; [[ $members != *warning:* ]]', poll=True)
     sql("INSERT INTO orders VALUES (1001)")
     page.paste("Rollback")
     assert orders(port=5432) == [*ORDERS, 1001]
-    page.assert_all_executed()
+    # test_setup.py has the package for these.
+    page.assert_all_executed("Do a dry run", "Adopt the server")
     run("db1", "pg_dropcluster --stop 17 main")
     Page("start/linux-manual").paste("Rollback")

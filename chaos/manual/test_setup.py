@@ -20,6 +20,7 @@ JOIN = "regent join --cache-mb 128"
 SERVICE = "10.0.0.1:7002"
 OLD_UNIT = "postgresql@17-main" if ENGINE == "postgres" else ENGINE
 PORT = 5432 if ENGINE == "postgres" else 3306
+SOURCE_OPTIONS = f"/etc/mysql/{ENGINE}.conf.d/zzz-source.cnf"
 
 TEMPLATE = """[mysqld]
 innodb-buffer-pool-size = 64M
@@ -226,6 +227,59 @@ def test_interrupted_commands_resume():
     run("db2", f"test -d /srv/volume/data; {client('edited')} 'SELECT 1'")
 
 
+@pytest.fixture
+def source():
+    """Starts a server beside the member on db3, and returns a client command for it."""
+    unit = "postgresql@17-old" if ENGINE == "postgres" else ENGINE
+
+    def start():
+        if ENGINE == "postgres":
+            run("db3", "pg_createcluster 17 old --port 5000 --locale C.UTF-8 -o listen_addresses='*' -o wal_keep_size=1GB")
+            run("db3", "echo 'host all,replication all 10.0.0.0/24 scram-sha-256' >> /etc/postgresql/17/old/pg_hba.conf")
+            run("db3", f"systemctl start {unit}")
+            accounts = ("CREATE USER mover SUPERUSER PASSWORD 'moves'", "CREATE USER app PASSWORD 'old'")
+            for statement in (*accounts, "CREATE DATABASE app OWNER app"):
+                run("db3", f"cd /; runuser -u postgres -- psql -p 5000 -c {shlex.quote(statement)}")
+        else:
+            options = "[mysqld]\ndatadir=/var/lib/mysql-old\nport=5000\nbind_address=0.0.0.0\nskip_networking=0\nserver_id=99\n"
+            options += "log_bin=binlog\nbinlog_format=ROW\nloose_gtid_mode=ON\nloose_enforce_gtid_consistency=ON\nloose_mysqlx=0"
+            run("db3", f"cp -a /var/lib/mysql{{,-old}}; echo '{options}' > {SOURCE_OPTIONS}")
+            run("db3", f"systemctl unmask {unit}; systemctl start {unit}")
+            on_old_server(
+                "db3",
+                "CREATE USER mover IDENTIFIED BY 'moves'; GRANT ALL ON *.* TO mover WITH GRANT OPTION",
+                "CREATE USER app IDENTIFIED BY 'old'; CREATE DATABASE app; GRANT ALL ON app.* TO app",
+            )
+        return client("old", 5000)
+
+    yield start
+    remove = "pg_dropcluster 17 old" if ENGINE == "postgres" else f"rm -r /var/lib/mysql-old {SOURCE_OPTIONS}"
+    run("db3", f"systemctl stop {unit}; {remove}")
+
+
+def test_online_migration_page(source):
+    token = as_json("db1", INIT)["token"]
+    for host in HOSTS[1:]:
+        run(host, f"{JOIN} {SERVICE} --token {token}")
+    old, new, page = source(), client("old"), Page("migrate/online")
+    run("db3", f"{old} 'CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1)'")
+    for host in HOSTS:
+        run(host, "echo moves > /etc/regent/old-password")
+    page.paste("Configure the source", "Run the preflight check", "Start replication", values={"old-db:5432": "10.0.0.3:5000"})
+    run("db2", f"{new} 'SELECT id FROM orders'", "1", poll=True)
+    run("db2", f"{new} 'INSERT INTO orders VALUES (2)'")
+    assert run("db3", f"{old} 'SELECT id FROM orders ORDER BY id'").split() == ["1", "2"]
+    for host in HOSTS:
+        run(host, f"{client('old', PORT)} 'SELECT max(id) FROM orders'", "2", poll=True)
+    run("db1", "regentctl cutover --dry-run", poll=True)
+    page.paste("Cut over")
+    run("db3", f"! {old} 'INSERT INTO orders VALUES (4)'")
+    run("db2", f"{new} 'INSERT INTO orders VALUES (3)'")
+    for host in HOSTS:
+        run(host, f"{client('old', PORT)} 'SELECT count(*), sum(id) FROM orders' | tr '|' ' '", "3 6", poll=True)
+    page.assert_all_executed()
+
+
 def start_backups():
     store = 'store: "file:///var/backups/regent", options_file: /etc/regent/s3'
     run("db1", f"echo 'exchange: /var/lib/regent/exchange\nbackup: {{ {store} }}' >> /etc/regent/regent.yaml")
@@ -416,19 +470,17 @@ def test_adoption_and_simultaneous_joins():
         f"{old} 'CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (7); {blocker}'",
     )
     refuse_directories_that_cannot_be_renamed()
+    page, init = Page("migrate/in-place"), {"regent init --cluster shop": INIT}
     with nothing_changes():
         run("db1", f"! {INIT}", "…blocker…\n…[SourceNotEligible]")
-        run(
-            "db1",
-            f"{old} 'DROP TABLE blocker'; {INIT} --dry-run",
-            "Stop the server on … and adopt its data.",
-        )
+        run("db1", f"{old} 'DROP TABLE blocker'")
+        assert "and adopt its data." in page.paste("Do a dry run", values=init)
     fail_after_the_stop()
     run("db1", f"{old} 'SELECT id FROM orders'; systemctl is-enabled {OLD_UNIT}", "7")
     kill_before("db1", INIT, "disable")
     run("db1", "flock /run/regent-setup.lock true")
     kill_before("db1", INIT, "enable")
-    token = as_json("db1", INIT)["token"]
+    token = page.paste("Adopt the server", values=init).split()[-1]
     joins = (
         f"REGENT_JOIN_TOKEN={token} {JOIN} {SERVICE}",
         f"echo {token} > token; {JOIN} {SERVICE} --token-file token",
@@ -455,3 +507,9 @@ def test_adoption_and_simultaneous_joins():
     else:
         plain = "--skip-ssl" if ENGINE == "mariadb" else ""
         run("db1", f"{ENGINE} -S /run/regent/db/{ENGINE}.sock {plain} -Ne 'SELECT user()'", "root@localhost")
+
+    run("db2", f"{client('old')} 'INSERT INTO orders VALUES (8)'")
+    other_engine = {"echo auto > /etc/postgresql/17/main/start.conf &&": "", "postgresql@17-main": OLD_UNIT}
+    page.paste("Rollback", values=None if ENGINE == "postgres" else other_engine)
+    assert run("db1", f"! pgrep -x regent && {old} 'SELECT id FROM orders ORDER BY id'").split() == ["7", "8"]
+    page.assert_all_executed("Adopt by hand")
