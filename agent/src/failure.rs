@@ -10,7 +10,10 @@ use regent_node::config::ConfigError;
 /// Formats `error` with a reason code. A code that is already in the message is kept. Otherwise the code comes from the first
 /// recognized error in the chain of causes, or is `fallback` if there is none.
 pub(crate) fn message_with_reason(error: &anyhow::Error, fallback: Reason) -> String {
-    let message = format!("{error:#}");
+    // Many errors quote their cause, because they are also shown alone.
+    let append =
+        |text: String, cause: String| if text.contains(&format!(": {cause}")) { text } else { format!("{text}: {cause}") };
+    let message = error.chain().map(ToString::to_string).reduce(append).unwrap_or_default();
     if Reason::of(&message).is_some() {
         return message;
     }
@@ -49,5 +52,12 @@ mod tests {
         let cause = ArchiveError::Away { store: "s3://shop".to_owned(), why: "timeout\n".to_owned() };
         let error = anyhow::Error::from(cause).context("cannot list");
         assert_eq!(message_with_reason(&error, Reason::RestoreFailed), "cannot list: s3://shop: timeout [RepositoryUnreachable]");
+    }
+
+    #[test]
+    fn cause_is_named_once() {
+        let error = regent_node::config::Config::load(std::path::Path::new("/missing.yaml")).unwrap_err();
+        let message = message_with_reason(&error.into(), Reason::RestoreFailed);
+        assert_eq!(message, "cannot read /missing.yaml: No such file or directory (os error 2) [ConfigInvalid]");
     }
 }
