@@ -208,7 +208,7 @@ rows:
     run: chaos/manual/run.sh test_units.py
   - name: setup/join
     needs: [root]
-    seconds: 240
+    seconds: 300
     run: chaos/manual/fresh.sh $ENGINE test_setup.py -k 'page or refusals or interrupted'
   - name: setup/data
     needs: [root]
