@@ -8,27 +8,34 @@
 
 use std::collections::BTreeMap;
 
-use regent_core::position::Position;
+use regent_core::position::{GtidSet, Position};
 
 use super::Catalogue;
 use crate::layout::{EpochId, EpochStart, Piece};
 
-/// The epochs in which the archive caught up with the primary, but still lacked a part of the position that it had at the start.
+/// The epochs in which the archive went past a part of the position that the primary had at the start, and still lacked it.
 pub(super) fn find(lineage: &[Piece], epochs: &BTreeMap<EpochId, EpochStart>) -> BTreeMap<EpochId, Position> {
     let (mut holes, mut previous_end) = (BTreeMap::new(), None);
     for pieces in lineage.chunk_by(|a, b| a.reign == b.reign) {
         let began = previous_end.unwrap_or(pieces[0].complete);
         previous_end = pieces.last().map(|last| last.complete);
-        // The time stands still during the upload of a backlog, and a recorded gap completes the position.
-        let last = pieces.iter().take_while(|piece| piece.after.is_none()).last().filter(|last| last.complete > began);
-        if let Some(last) = last
-            && let Some(EpochStart { position: start @ Position::Mysql(_), follows: Some(_), .. }) = epochs.get(&last.reign)
-            && !last.reaches.contains(start)
+        // A recorded gap completes the position.
+        if let Some(last) = pieces.iter().take_while(|piece| piece.after.is_none()).last()
+            && let Some(EpochStart { position: start, follows: Some(_), .. }) = epochs.get(&last.reign)
+            && let (Position::Mysql(had), Position::Mysql(reaches)) = (start, &last.reaches)
+            && !reaches.contains(had)
+            // The time stands still during the upload of a backlog, or if the new primary's clock is behind.
+            && (last.complete > began || skips_a_part(reaches, had))
         {
             holes.insert(last.reign, start.clone());
         }
     }
     holes
+}
+
+/// Whether `reaches`, which lacks a part of `had`, has a transaction that was written after that part.
+fn skips_a_part(reaches: &GtidSet, had: &GtidSet) -> bool {
+    !had.contains(reaches) || had.minus(reaches).precedes_any_of(reaches)
 }
 
 impl Catalogue {
@@ -95,6 +102,14 @@ mod tests {
             let catalogue = catalogue(&[(base, from)], &HOLE);
             assert_eq!(window(&catalogue), [(from, 20)]);
             assert!(catalogue.plan_restore(&RecoveryTarget::At(at(25))).is_err());
+        }
+    }
+
+    #[test]
+    fn hole_shows_even_if_the_time_stands_still() {
+        for reaches in ["1-6:8", "1-6:9-10", "1-6,4e11fa47-71ca-11e1-9e33-c80aa9429562:1"] {
+            let plan = catalogue(&[("1-2", 5)], &[(reaches, 20)]).plan_restore(&RecoveryTarget::Latest).unwrap();
+            assert_eq!(plan.reaches, position("1-6"), "{reaches}");
         }
     }
 

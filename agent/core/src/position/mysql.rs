@@ -72,6 +72,12 @@ impl GtidSet {
         left
     }
 
+    /// Whether `other` has a GTID with a higher number than one of this set from the same source.
+    #[must_use]
+    pub fn precedes_any_of(&self, other: &Self) -> bool {
+        self.sources.iter().any(|(source, own)| own.first() < other.sources.get(source).and_then(|theirs| theirs.last()))
+    }
+
     /// The number of GTIDs. It saturates, because an overflow could make a set look empty.
     #[must_use]
     pub fn count(&self) -> u64 {
