@@ -30,7 +30,9 @@ impl BackupHistory {
         if !is_time || record.is_in(&plan.reaches) || matches!(plan.position, Position::Postgres(_)) {
             return Ok(false);
         }
-        let is_start = |pair: &[Piece]| pair[1].standalone && !record.is_in(&pair[0].reaches);
+        // Older releases marked no piece as standalone. The start of a file still bounds the download.
+        let starts_file = |piece: &Piece| piece.extents.first().is_some_and(|first| first.offset == 0);
+        let is_start = |pair: &[Piece]| (pair[1].standalone || starts_file(&pair[1])) && !record.is_in(&pair[0].reaches);
         Ok(!record.is_in(&self.preview(&plan.rest_after(plan.pieces.windows(2).rposition(is_start))).await?.reaches))
     }
 

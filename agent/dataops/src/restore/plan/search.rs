@@ -214,8 +214,10 @@ async fn search_history(
     let mut unreplayable = Vec::new();
     if let Ok((plan, _)) = &candidate.found {
         for record in outline.unreplayable_in(plan) {
-            // In doubt it counts.
-            if !Box::pin(backups.ends_before(plan, &record)).await.unwrap_or(false) {
+            let is_earlier = Box::pin(backups.ends_before(plan, &record)).await.inspect_err(|error| {
+                tracing::warn!(%error, record.transaction, "Cannot tell whether the target precedes an unreplayable transaction");
+            });
+            if !is_earlier.unwrap_or(false) {
                 unreplayable.push(record);
             }
         }
