@@ -56,7 +56,10 @@ impl Archiver {
     /// Describes this member, the primary of `epoch`, for the log uploader.
     pub(super) fn primary_info(&self, view: &ClusterView, epoch: Epoch, position: Position, read_at: Timestamp) -> PrimaryInfo {
         let name = |id| view.members.iter().find(|member| member.id == id).map(|member| member.name.clone());
-        let loss = view.history.iter().rfind(|entry| entry.lost > 0 || entry.reason == PromotionReason::Forced);
+        let loss = view
+            .history
+            .iter()
+            .rfind(|entry| entry.lost > 0 || entry.has_uncounted_loss() || entry.reason == PromotionReason::Forced);
         PrimaryInfo {
             reign: EpochId { generation: view.generation, epoch },
             member: self.config.member.name.clone(),

@@ -70,6 +70,7 @@ fn promotion_event(state: &ClusterState, entry: &HistoryEntry) -> PodEvent {
     let former = entry.former.map_or_else(|| "nobody".to_owned(), name);
     let ms = entry.until_writable_ms();
     let lost = match entry.lost {
+        0 if entry.has_uncounted_loss() => ", writes may be lost".to_owned(),
         0 => String::new(),
         lost => format!(", about {lost} bytes or transactions lost"),
     };
