@@ -282,7 +282,6 @@ impl Archiver {
         tracing::info!(store = self.store.url(), "Archiving the WAL or binlog whenever this member is primary");
         let mut cause = StopCause::Shutdown;
         self.backups.resume(&mut self.status);
-        self.status.check_permissions(&self.config.cluster);
         let _restores = restores::RestoreWorker::start(&self.config_source, self.config.exchange());
         let tasks = tasks::TaskServer::start(&self.config_source, self.config.exchange());
         let journal = JournalArchive::open(&self.store, &self.config.cluster);
@@ -298,8 +297,9 @@ impl Archiver {
             // must finish within the remaining 10%.
             let next = Instant::now() + Duration::from_secs(self.backup.interval_s) / 10 * 9;
             let round = async {
+                self.status.start_permission_check(&self.config.cluster);
                 let result = self.round().await;
-                self.status.check_permissions(&self.config.cluster);
+                self.status.collect_permission_check();
                 self.status.set_archiving_error(result.err().map(|error| format!("{error:#}")));
                 self.status.write().await;
                 self.idle_until(next).await;

@@ -180,11 +180,15 @@ impl StatusWriter {
         self.extend_window();
     }
 
-    /// Checks in a thread whether other users can read the backups. Uses the previous result, so a hung mount delays nothing.
-    pub(super) fn check_permissions(&mut self, cluster: &str) {
+    pub(super) fn collect_permission_check(&mut self) {
         if let Some(ended) = self.permission_check.take_if(|check| check.is_finished()) {
             self.world_readable = ended.join().unwrap_or(false);
         }
+    }
+
+    /// Checks in a thread whether other users can read the backups, so that a hung mount delays nothing.
+    pub(super) fn start_permission_check(&mut self, cluster: &str) {
+        self.collect_permission_check();
         if self.permission_check.is_none() && self.repository.is_directory() {
             let (store, cluster) = (self.repository.clone(), cluster.to_owned());
             self.permission_check = std::thread::Builder::new().spawn(move || store.is_world_readable(&cluster)).ok();
