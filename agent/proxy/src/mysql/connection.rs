@@ -43,7 +43,7 @@ impl<'a> Connection<'a> {
     /// The last value of a query's last row.
     pub(super) async fn query_number(&mut self, sql: &str) -> Result<Option<u64>> {
         let value = self.query(sql).await?.rows.pop().and_then(|mut row| row.pop()).flatten();
-        Ok(value.and_then(|value| String::from_utf8(value).ok()?.parse().ok()))
+        Ok(value.and_then(|value| String::from_utf8(unpadded(&value)).ok()?.parse().ok()))
     }
 
     pub(super) async fn command(&mut self, request: &[u8]) -> Result<Response> {
@@ -94,4 +94,9 @@ pub(super) fn quote(name: &str) -> String {
 /// Decodes a value that the server stores as UTF-8. NULL becomes empty.
 pub(super) fn text(value: &Option<Vec<u8>>) -> Result<&str, Cause> {
     str::from_utf8(value.as_deref().unwrap_or_default()).map_err(|_| Cause::UnknownState)
+}
+
+/// A number or an ASCII name without the zeros that UTF-16 and UTF-32 add. Not every result can be cast to avoid those.
+pub(super) fn unpadded(value: &[u8]) -> Vec<u8> {
+    value.iter().copied().filter(|byte| *byte != 0).collect()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
-use super::connection::{Connection, Row, quote, text};
+use super::connection::{Connection, Row, quote, text, unpadded};
 use super::ledger::{DEALLOCATE_COUNTER, Ledger, PREPARE_COUNTER};
 use super::statements::Statements;
 use super::variables::{self, Assignment};
@@ -90,7 +90,8 @@ async fn check_untracked_state(connection: &mut Connection<'_>, ledger: &Ledger)
     let names: Vec<_> = expected.iter().map(|(name, ..)| *name).chain(STATEMENT_COUNTERS).collect();
     let counters = read_counters(connection, &names).await?;
     let counter = |name: &str| -> Option<u64> {
-        text(counters.iter().find(|row| row.first() == Some(&Some(name.into())))?.last()?).ok()?.parse().ok()
+        let row = counters.iter().find(|row| row.iter().flatten().next().is_some_and(|own| unpadded(own) == name.as_bytes()))?;
+        String::from_utf8(unpadded(row.last()?.as_ref()?)).ok()?.parse().ok()
     };
     let [opened, closed] = STATEMENT_COUNTERS.map(counter);
     let open = opened.zip(closed).and_then(|(opened, closed)| opened.checked_sub(closed));

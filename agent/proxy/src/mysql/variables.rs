@@ -9,7 +9,7 @@ use regent_proxyapi::{USER_VARIABLES, UserVariables};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::connection::{Connection, quote, text};
+use super::connection::{Connection, quote, text, unpadded};
 use crate::agents::REQUEST_TIMEOUT;
 use crate::error::{Cause, Error, Result};
 use crate::shared::{Shared, lock};
@@ -151,7 +151,7 @@ pub(super) async fn read(connection: &mut Connection<'_>, names: Vec<String>) ->
 
 fn system_literal(kind: ColumnType, value: &[u8]) -> Option<String> {
     if kind.is_numeric_type() {
-        as_unquoted(value).map(str::to_owned)
+        as_unquoted(&unpadded(value)).map(str::to_owned)
     } else {
         Some(format!("_utf8mb4 X'{}'", hex::encode(value)))
     }
@@ -163,7 +163,8 @@ fn user_literal((kind, flags): (ColumnType, ColumnFlags), value: &[u8], collatio
         let character_set = as_unquoted(collation.as_bytes())?.split('_').next()?;
         return Some(format!("_{character_set} X'{}' COLLATE {}", hex::encode(value), quote(collation)));
     }
-    let number = as_unquoted(value)?;
+    let digits = unpadded(value);
+    let number = as_unquoted(&digits)?;
     Some(match kind {
         ColumnType::MYSQL_TYPE_DOUBLE if !number.contains('e') => format!("{number}e0"),
         ColumnType::MYSQL_TYPE_NEWDECIMAL if !number.contains('.') => format!("CAST({number} AS DECIMAL(65))"),
