@@ -146,8 +146,9 @@ impl Tunnel {
 }
 
 impl LocalEnd {
-    /// The error, if the tunnel has failed.
-    pub(crate) fn failure(&self) -> Option<String> {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// The tunnel's failure, if that caused the client's `error`. A server that refuses a login may then close without a TLS
+    /// farewell, which must not hide its reason.
+    pub(crate) fn cause_of(&self, error: &sqlx::Error) -> Option<String> {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone().filter(|_| error.as_database_error().is_none())
     }
 }

@@ -139,7 +139,7 @@ impl Target {
         let unreachable = |detail: String| SqlError { number: 0, error: call.error(Fault::Unreachable, detail) };
         let bridge = tunnel.open().await.map_err(|error| unreachable(error.to_string()))?;
         let options = options.host("127.0.0.1").port(bridge.port).ssl_mode(MySqlSslMode::Required);
-        options.connect().await.map_err(|error| match bridge.failure() {
+        options.connect().await.map_err(|error| match bridge.cause_of(&error) {
             Some(failure) => unreachable(failure),
             None => SqlError::from_sqlx(call, &error),
         })

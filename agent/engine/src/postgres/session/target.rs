@@ -234,7 +234,7 @@ impl Target {
         };
         match timeout_at(call.deadline, connect).await {
             Err(_) => Err(call.error(Fault::Timeout, "the connection timed out")),
-            Ok(Err(error)) => match bridge.and_then(|bridge| bridge.failure()) {
+            Ok(Err(error)) => match bridge.and_then(|bridge| bridge.cause_of(&error)) {
                 Some(failure) => Err(call.error(Fault::Unreachable, failure)),
                 None => Err(from_sqlx(call, &error)),
             },

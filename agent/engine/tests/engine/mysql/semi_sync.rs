@@ -104,8 +104,7 @@ async fn an_excluded_member_cannot_acknowledge_until_it_is_included() {
     assert!(primary.connected_replicas(TIMEOUT).await.expect("list replicas").is_empty(), "the excluded member reconnected");
     run(&mut cluster.admin(1).await, "STOP REPLICA IO_THREAD").await.expect("stop the receiver");
     let refusal = cluster.engine(1).follow(&cluster.upstream(0, true), TIMEOUT).await.expect_err("follow while excluded");
-    // The connection sometimes closes before the server's error arrives. Neither fault advises checking the password files.
-    assert!(matches!(refusal.fault, Fault::Refused | Fault::Unreachable), "{refusal}");
+    assert_eq!(refusal.fault, Fault::Refused, "{refusal}");
 
     primary.include_replica(MemberId(3), TIMEOUT).await.expect("include a new member");
     // Install a password policy that Regent's existing password violates. It must not lock a member out.
