@@ -16,9 +16,13 @@ def test_checks_cause_no_errors_in_the_log(cluster):
     wait_for("a check", lambda: cluster.ctl("verify", "--wait=2m"))
     logs = {host: (host.home / "log").read_text() for host in cluster.hosts}
     assert [host.name for host, log in logs.items() if "authentication failed" in log] == []
-    # The donor also logs the end of a clone's connection.
-    del logs[cluster.wait_healthy()]
     assert [host.name for host, log in logs.items() if "SSL error" in log] == []
+
+
+@pytest.mark.engines("mariadb")
+def test_simultaneous_clones_leave_no_pipe(cluster):
+    """Both replicas have cloned the first member, which refused one at first."""
+    assert [pipe for host in cluster.hosts for pipe in (host.home / "run").glob("*.fifo")] == []
 
 
 @pytest.mark.engines("postgres")

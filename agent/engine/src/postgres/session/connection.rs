@@ -1,7 +1,8 @@
 //! Exclusive use of a connection, either persistent or opened for one call.
 
+use futures_util::FutureExt as _;
 use sqlx::postgres::PgConnection;
-use sqlx::{AssertSqlSafe, Executor as _};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::timeout_at;
 
@@ -152,6 +153,15 @@ impl Slot<'_> {
         match self {
             Self::Persistent(guard) => guard,
             Self::Owned(slot) => slot,
+        }
+    }
+}
+
+impl Drop for Slot<'_> {
+    /// Without this farewell, the server logs an error for a TLS connection. An idle socket takes it without a wait.
+    fn drop(&mut self) {
+        if let Self::Owned(slot) = self {
+            let _best_effort = slot.take().map(|connection| connection.close().now_or_never());
         }
     }
 }
