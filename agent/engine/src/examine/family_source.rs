@@ -48,10 +48,10 @@ pub(crate) async fn examine(
     let mut session = target.connect(&call).await?;
     // `limited` holds the login's privileges if it lacks SUPER. That does not matter if the source is another Regent cluster: the
     // login is then a user account that Regent created, and that cluster's agents perform the privileged steps.
-    let limited =
-        Some(LoginPrivileges::read(&mut session, &call).await?).filter(|limited| limited.lacks_super() && !source.is_site);
-    let remedy = "GRANT them to it ON *.*, by the provider's first account";
-    let missing = limited.as_ref().map(|limited| limited.missing(kind)).unwrap_or_default();
+    let privileges = LoginPrivileges::read(&mut session, &call).await?;
+    let limited = Some(&privileges).filter(|limited| limited.lacks_super() && !source.is_site);
+    let remedy = "GRANT them to it ON *.*, on a managed service by the provider's first account";
+    let missing = limited.map_or_else(|| privileges.missing_with(&[]), |limited| limited.missing(kind));
     if let Some(missing) =
         Finding::for_objects(true, &missing, "the login lacks privileges that members need to clone and replicate", remedy)
     {

@@ -69,7 +69,12 @@ impl LoginPrivileges {
     /// The required privileges that the login lacks. `SUPER` is not required.
     pub(crate) fn missing(&self, kind: EngineKind) -> Vec<String> {
         let specific: &[&str] = if kind == EngineKind::Mariadb { &MARIADB_PRIVILEGES } else { &MYSQL_PRIVILEGES };
-        let missing = READ_PRIVILEGES.iter().chain(&COMMON_PRIVILEGES).chain(specific).filter(|name| !self.has(name));
+        self.missing_with(&[&COMMON_PRIVILEGES, specific].concat())
+    }
+
+    /// What even an administrator may lack to see all objects and to create the members' accounts, and those of `more`.
+    pub(crate) fn missing_with(&self, more: &[&str]) -> Vec<String> {
+        let missing = READ_PRIVILEGES.iter().chain(more).filter(|name| !self.has(name));
         let grants = (!self.may_grant).then_some(&"GRANT OPTION");
         missing.chain(grants).map(|name| (*name).to_owned()).chain(self.revoked.iter().cloned()).collect()
     }
@@ -94,6 +99,12 @@ mod tests {
             LoginPrivileges::parse(["GRANT ALL PRIVILEGES ON *.* TO `mover`@`%` IDENTIFIED BY PASSWORD '*1' WITH GRANT OPTION"]);
         assert!(!all.lacks_super() && all.missing(EngineKind::Mariadb).is_empty(), "{all:?}");
         assert!(LoginPrivileges::parse(["GRANT ALL PRIVILEGES ON `shop`.* TO `app`@`%`"]).lacks_super());
+    }
+
+    #[test]
+    fn super_replaces_neither_grant_option_nor_read_privileges() {
+        let login = LoginPrivileges::parse(["GRANT SELECT, SHOW VIEW, EVENT, SUPER ON *.* TO `mover`@`%`"]);
+        assert_eq!(login.missing_with(&[]), ["TRIGGER", "GRANT OPTION"]);
     }
 
     #[test]
