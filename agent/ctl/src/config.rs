@@ -98,6 +98,12 @@ struct Exported {
     settings: Values,
 }
 
+#[derive(serde::Deserialize)]
+struct History {
+    history: Vec<regent_core::configuration::Revision>,
+    not_in_force: Option<u64>,
+}
+
 fn is_configuration(assignment: &str) -> bool {
     ALL_SECTIONS.contains(&section(assignment.split('=').next().unwrap_or_default()))
 }
@@ -119,7 +125,10 @@ pub(crate) async fn run(client: &Client, command: ConfigCommand, output: Output)
             return crate::print(output, &document, || file::to_yaml(&document));
         }
         ConfigCommand::History => {
-            let history = read(&connect().await?).await?.history;
+            let History { history, not_in_force } = connect().await?.verbatim().get(PATH).await?;
+            if let Some(version) = not_in_force {
+                eprintln!("warning: the settings of version {version} are not in force: see `regentctl config show`");
+            }
             return crate::print(output, &history, || outcome::history(history.iter()));
         }
         ConfigCommand::Set { assignments, from_file, dry_run, host } => {

@@ -65,14 +65,24 @@ pub(super) fn describe(Change { key, old, new, .. }: &Change) -> Value {
     json!({ "key": key, "old": old, "new": new })
 }
 
-fn describe_configuration(configuration: &Configuration, settings: &Values) -> Value {
+fn describe_configuration(
+    configuration: &Configuration,
+    current: &regent_core::Settings,
+    engine: regent_core::EngineKind,
+) -> Value {
     let values = configuration.values.iter().filter(|(key, _)| !settings::is_setting(key));
     let values: Values = values.map(|(key, value)| (key.clone(), shown(key, value).to_owned())).collect();
     let history = configuration.history.iter().map(|revision| {
         let changes: Value = revision.changes.iter().map(describe).collect();
         json!({ "version": revision.version, "at_ms": revision.at_ms, "actor": revision.actor, "changes": changes })
     });
-    json!({ "version": configuration.version, "values": values, "settings": settings, "history": history.collect::<Value>() })
+    json!({
+        "version": configuration.version,
+        "values": values,
+        "settings": current.to_values(engine),
+        "history": history.collect::<Value>(),
+        "not_in_force": settings::version_not_in_force(configuration, current, engine),
+    })
 }
 
 fn describe_tally(ProxySessions { name, answered, sessions, unmovable, listed }: &ProxySessions) -> Value {
@@ -152,8 +162,8 @@ impl regent_api::Operations for OperationsApi {
         let shared = Arc::clone(&self.shared);
         match path {
             "/configuration" => {
-                let settings = shared.state().settings.to_values(shared.operations.host_files.engine);
-                Ok(self.with_configuration(|configuration| describe_configuration(configuration, &settings)))
+                let (state, engine) = (shared.state(), shared.operations.host_files.engine);
+                Ok(self.with_configuration(|configuration| describe_configuration(configuration, &state.settings, engine)))
             }
             CHALLENGE_PATH => Ok(json!({ CHALLENGE: self.challenges().issue(clock::now().raw) })),
             "/operations" => self.on_agent_runtime(false, Box::pin(async move { requests::list(&shared).await })).await,

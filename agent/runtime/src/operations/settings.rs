@@ -42,6 +42,15 @@ pub(super) fn changed(current: &Settings, changes: &[Change], engine: EngineKind
     if next == *current { Ok(None) } else { next.check_new().map(|()| Some(next)) }
 }
 
+/// The newest version that changes settings, if they are not in force: an agent died between its two Raft entries, or the history
+/// lacks a later change.
+pub(super) fn version_not_in_force(configuration: &Configuration, current: &Settings, engine: EngineKind) -> Option<u64> {
+    let with_settings =
+        configuration.history.iter().filter(|revision| revision.changes.iter().any(|change| is_setting(&change.key)));
+    let newest = with_settings.max_by_key(|revision| revision.version)?;
+    changed(current, &newest.changes, engine).ok()?.map(|_| newest.version)
+}
+
 pub(super) fn changes(current: &Settings, next: &Settings, engine: EngineKind) -> Vec<Change> {
     let before = with_settings(&Configuration::default(), current, engine);
     let mut patch: Patch = before.values.keys().map(|key| (key.clone(), None)).collect();
@@ -82,4 +91,19 @@ pub(super) async fn apply_recorded(shared: &Shared, settings: Settings) -> Resul
     propose(shared, Command::SetSettings { settings }).await.map_err(|error| {
         ActError::Unknown(format!("the version is saved, but its settings may not be in force: {error}: repeat the command"))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_core::Durability;
+
+    use super::*;
+
+    #[test]
+    fn version_without_its_settings_is_found() {
+        let (engine, old) = (EngineKind::Postgres, Settings::default());
+        let new = Settings { durability: Durability::Strict, ..old.clone() };
+        let recorded = Configuration::default().with_changes(changes(&old, &new, engine), "test", 0);
+        assert_eq!([&old, &new].map(|current| version_not_in_force(&recorded, current, engine)), [Some(1), None]);
+    }
 }
