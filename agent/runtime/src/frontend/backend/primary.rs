@@ -7,6 +7,7 @@ use regent_core::logical::NOT_A_STANDBY;
 use regent_core::message::{Role, ServerStatus};
 use regent_core::state::Command;
 use regent_core::switchover::{Options, Policy};
+use regent_core::view::ClusterView;
 use regent_core::{Epoch, MemberId, Reason, preflight, standby};
 use regent_node::clock;
 use serde_json::{Value, json};
@@ -214,13 +215,42 @@ impl AgentBackend {
             return Err(ActError::Conflict("that member is the primary: it accepts writes again as soon as it can".to_owned()));
         }
         if dry_run {
-            let message = "would fence the primary, then promote the most advanced replica, or the one named, even if it lacks \
-                 acknowledged writes";
+            let successor = to.map_or_else(|| describe_most_advanced(&snapshot.1), |to| self.shared.name_of(to));
+            let message = format!("would fence the primary, then promote {successor}, even if it lacks acknowledged writes");
             return Ok(json!({ "dry_run": true, "message": message, "status": snapshot.1.status }));
         }
         let reason = "forced by the API, loss of data accepted".to_owned();
         let mut reply = self.propose(Command::RequestSwitchover { epoch, to, allow_data_loss: true, reason }).await?;
         reply["message"] = json!(STARTED_MESSAGE);
         Ok(reply)
+    }
+}
+
+/// Only a forecast, because the leader chooses after it has stopped the replicas' receivers.
+fn describe_most_advanced(view: &ClusterView) -> String {
+    let replicas = view.members.iter().filter(|member| Some(member.id) != view.primary && !member.id.is_source());
+    let positions: Vec<_> = replicas.filter_map(|member| Some((member.position_amount?, member.name.as_str()))).collect();
+    let Some((furthest, _)) = positions.iter().max() else { return "the most advanced replica".to_owned() };
+    let names: Vec<_> = positions.iter().filter(|(amount, _)| amount == furthest).map(|(_, name)| *name).collect();
+    format!("the most advanced replica (now {})", names.join(" or "))
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_core::view::MemberView;
+
+    use super::*;
+
+    #[test]
+    fn dry_run_names_the_most_advanced_replicas() {
+        let member = |(id, position_amount)| MemberView {
+            id: MemberId(id),
+            name: format!("m{id}"),
+            position_amount,
+            ..MemberView::default()
+        };
+        let members = (1..).zip([Some(9), Some(7), None, Some(5), Some(7)]).map(member).collect();
+        let view = ClusterView { primary: Some(MemberId(1)), members, ..ClusterView::default() };
+        assert_eq!(describe_most_advanced(&view), "the most advanced replica (now m2 or m5)");
     }
 }
