@@ -113,6 +113,10 @@ pub(crate) async fn open(client: &Client, args: &SqlArgs) -> Result<(), Failure>
     let ((member, engine), password) = (target(client, args.member.as_deref()).await?, args.host.admin_password()?);
     let tunnel =
         async |stream| member.tunnel("/sql", &host_access::sign(&member, json!({}), password.as_deref()).await?, stream).await;
+    if password.is_none() {
+        // Get the agent's refusal before the client prompts for the database's password.
+        tunnel(tokio::net::UnixStream::pair().map_err(local_error)?.0).await?;
+    }
     let dir =
         tempfile::Builder::new().prefix("regentctl").permissions(Permissions::from_mode(0o700)).tempdir().map_err(local_error)?;
     let (listener, mut command) =
