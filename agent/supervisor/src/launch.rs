@@ -126,6 +126,10 @@ fn exec_spec(spec: &LaunchSpec, more_args: &[OsString]) -> Result<std::convert::
     }
     if !spec.owned.is_empty() {
         let (persisted, warning) = crate::persisted::arguments(&spec.cwd, &spec.owned);
+        if !persisted.is_empty() {
+            let file = spec.cwd.join(crate::persisted::FILE);
+            eprintln!("applying SET PERSIST values: if one keeps the server from starting, delete {}", file.display());
+        }
         command.args(persisted);
         if let Some(warning) = warning {
             eprintln!("{warning}");
