@@ -58,7 +58,8 @@ def test_production_turns_red_and_keeps_its_history(order):
         if not production.first.process:
             production.start()
 
-        wait_red(production, "BackupForked")
+        first = wait_red(production, "BackupForked")["trouble"]
+        assert f"This cluster's ID is {theirs}" not in first
         own = wait_for_status(production, "a backup", lambda seen: seen["restorable_ms"] and not seen["doing"])["history"]
         latest, refusal = (work(production), error_of(lambda: dry_run(production, "--latest")))
         assert own != theirs and own in refusal and theirs in refusal and "BackupForked" in refusal
