@@ -11,7 +11,7 @@ A `text` block directly after it is the expected output. Its lines must appear i
 import os
 import re
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -81,7 +81,7 @@ class Block:
 
 class Page:
     def __init__(self, name: str) -> None:
-        text = (DOCS / f"{name}.md").read_text(encoding="utf-8")
+        self.text = text = (DOCS / f"{name}.md").read_text(encoding="utf-8")
         self.blocks: list[Block] = []
         heading = ""
         for found in HEADING_OR_BLOCK.finditer(text):
@@ -92,8 +92,11 @@ class Page:
                 self.blocks.append(Block(heading, hosts, found["script"], expected, poll=found["mode"] == "poll"))
         assert len(self.blocks) == len(re.findall("<!-- (?:run|poll)", text)), f"{name} has a marker without an sh block"
 
-    def paste(self, *headings: str, values: Mapping[str, str] | None = None) -> str:
-        """Runs these sections and returns the last output. `values` replaces the examples that a reader must fill in."""
+    def paste(self, *headings: str, values: Mapping[str, str] | None = None, hosts: Sequence[str] = ()) -> str:
+        """Runs these sections and returns the last output.
+
+        `values` replaces the examples that a reader must fill in, and `hosts` those of the markers.
+        """
         output = ""
         for heading in headings:
             blocks = [block for block in self.blocks if block.heading == heading]
@@ -102,10 +105,14 @@ class Page:
                 script, expected = block.script, block.expected
                 for example, value in (values or {}).items():
                     script, expected = script.replace(example, value), expected.replace(example, value)
-                for host in block.hosts:
+                for host in hosts or block.hosts:
                     output = run(host, script, expected, poll=block.poll)
                 block.executed = True
         return output
+
+    def between(self, start: str, end: str) -> str:
+        """The text of a block that only one engine runs, or that is not for the shell."""
+        return self.text.split(start, 1)[1].split(end, 1)[0]
 
     def assert_all_executed(self, *except_headings: str) -> None:
         skipped = [block.heading for block in self.blocks if not block.executed and block.heading not in except_headings]

@@ -43,23 +43,40 @@ def copy(file: str, directory: str) -> None:
     (target / source.name).write_bytes(source.read_bytes())
 
 
-class Upload(BaseHTTPRequestHandler):
-    """Takes `PUT /HOST:PATH`, and writes onto the existing file, which keeps its owner and mode."""
+class Transfer(BaseHTTPRequestHandler):
+    """Serves `/HOST:PATH`. A `PUT` writes onto the existing file, which keeps its owner and mode."""
+
+    def file(self) -> Path:
+        host, path = self.path.removeprefix("/").split(":")
+        return Path(f"/proc/{init_pid(host)}/root{path}")
+
+    def do_GET(self) -> None:
+        contents = self.file().read_bytes()
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(contents)
 
     def do_PUT(self) -> None:
-        host, path = self.path.removeprefix("/").split(":")
-        Path(f"/proc/{init_pid(host)}/root{path}").write_bytes(self.rfile.read(int(self.headers["Content-Length"])))
+        self.file().write_bytes(self.rfile.read(int(self.headers["Content-Length"])))
         self.send_response(204)
         self.end_headers()
 
 
+SCP = """#!/bin/bash -e
+for from in "${@:1:$#-1}"; do
+  to=${!#}
+  [[ $to != */ ]] || to+=${from##*/}
+  if [[ $to == *:* ]]; then curl -fsS -T "$from" "SERVER/$to"; else curl -fsS "SERVER/$from" >"$to"; fi
+done"""
+
+
 @contextmanager
-def scp(host: str) -> Iterator[None]:
-    """Gives this host a stand-in for `scp`, because the machines of fresh.sh have no SSH."""
-    with HTTPServer(("10.0.0.254", 0), Upload) as server:
-        upload = f'curl -fsS -T "$file" "http://10.0.0.254:{server.server_port}/${{!#}}"'
-        script = f'#!/bin/bash -e\nfor file in "${{@:1:$#-1}}"; do {upload}; done'
-        run(host, f"install /dev/stdin /usr/bin/scp <<'EOF'\n{script}\nEOF")
+def scp(*hosts: str) -> Iterator[None]:
+    """Gives these hosts a stand-in for `scp`, because the machines of fresh.sh have no SSH."""
+    with HTTPServer(("10.0.0.254", 0), Transfer) as server:
+        script = SCP.replace("SERVER", f"http://10.0.0.254:{server.server_port}")
+        for host in hosts:
+            run(host, f"install /dev/stdin /usr/bin/scp <<'EOF'\n{script}\nEOF")
         Thread(target=server.serve_forever).start()
         try:
             yield

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from hosts import scp
 from page import Page, execute, init_pid, run
 
 ENGINE = os.environ["ENGINE"]
@@ -257,6 +258,34 @@ def source():
     run("db3", f"systemctl stop {unit}; {remove}")
 
 
+def as_superuser_of_source(script):
+    if ENGINE == "postgres":
+        return run("db3", f"cd /; runuser -u postgres -- psql -p 5000 -v ON_ERROR_STOP=1 -Atq <<'EOF'\n{script}\nEOF")
+    return run("db3", f"MYSQL_PWD=moves {ENGINE} -h 10.0.0.3 -P 5000 -u mover -N <<'EOF' 2>>sql-errors\n{script}\nEOF")
+
+
+def roll_back_before_the_cutover(page):
+    for host in HOSTS:
+        run(host, "systemctl stop regent-agent regent-archive regent-supervisor; rm -r /var/lib/regent/{agent,db/data}")
+    heading = {"postgres": "-- PostgreSQL", "mysql": "-- MySQL\n", "mariadb": "-- MariaDB\n"}[ENGINE]
+    as_superuser_of_source(heading + page.between(heading, "```" if ENGINE == "mariadb" else "-- M"))
+    accounts = "rolname FROM pg_roles WHERE rolname" if ENGINE == "postgres" else "user FROM mysql.user WHERE user"
+    assert as_superuser_of_source(f"SELECT {accounts} LIKE 'regent%';") == ""
+
+
+def roll_back_after_the_cutover(page):
+    for host in HOSTS:
+        run(host, "systemctl stop --no-block 'regent-*'")
+    for host in HOSTS:
+        run(host, "systemctl stop 'regent-*'")
+    if ENGINE == "postgres":
+        script = shlex.quote(page.between("`pg_hba.conf`:\n\n```sh", "```"))
+        environment = "PATH=$PATH:/usr/lib/postgresql/17/bin PGDATA=/var/lib/postgresql/17/old PGPORT=5000"
+        run("db3", f"cd /etc/postgresql/17/old; runuser -u postgres -- env {environment} bash -ec {script}")
+    else:
+        as_superuser_of_source(page.between("On MySQL:\n\n```sql" if ENGINE == "mysql" else "tables exist.\n\n```sql", "```"))
+
+
 def test_online_migration_page(source):
     token = as_json("db1", INIT)["token"]
     for host in HOSTS[1:]:
@@ -266,6 +295,11 @@ def test_online_migration_page(source):
     for host in HOSTS:
         run(host, "echo moves > /etc/regent/old-password")
     page.paste("Configure the source", "Run the preflight check", "Start replication", values={"old-db:5432": "10.0.0.3:5000"})
+    for host in HOSTS:
+        run(host, f"{client('old', PORT)} 'SELECT id FROM orders'", "1", poll=True)
+    roll_back_before_the_cutover(page)
+
+    page.paste("Run the preflight check", "Start replication")
     run("db2", f"{new} 'SELECT id FROM orders'", "1", poll=True)
     run("db2", f"{new} 'INSERT INTO orders VALUES (2)'")
     assert run("db3", f"{old} 'SELECT id FROM orders ORDER BY id'").split() == ["1", "2"]
@@ -278,6 +312,62 @@ def test_online_migration_page(source):
     for host in HOSTS:
         run(host, f"{client('old', PORT)} 'SELECT count(*), sum(id) FROM orders' | tr '|' ' '", "3 6", poll=True)
     page.assert_all_executed()
+
+    roll_back_after_the_cutover(page)
+    run("db3", f"{old} 'INSERT INTO orders VALUES (4)'", poll=True)
+    assert run("db3", f"{old} 'SELECT id FROM orders ORDER BY id'").split() == ["1", "2", "4"]
+
+
+def site_at(*numbers):
+    addresses = ", ".join(f'"10.0.0.{number}:8008"' for number in numbers)
+    return {'"a1:8008", "a2:8008", "a3:8008"': addresses, "a1:": f"db{numbers[0]}:"}
+
+
+def create_site_login():
+    """Also checks that the preflight refuses a login that would not work."""
+    if ENGINE == "postgres":
+        run("db1", """regentctl sql -c "CREATE USER site SUPERUSER PASSWORD 'far'" """)
+    else:
+        run("db3", "! regent migrate", "…denied…")
+        run("db1", """regentctl sql --user regent -c "CREATE USER site IDENTIFIED BY 'far'; GRANT ALL ON *.* TO site" """)
+        run("db3", "! regent migrate", "…GRANT OPTION…")
+        run("db1", "regentctl sql --user regent -c 'GRANT USAGE ON *.* TO site WITH GRANT OPTION'")
+
+
+def test_standby_site():
+    """db1 and db2 are the active site, and db3 is the standby."""
+    run("db2", f"{JOIN} {SERVICE} --token {as_json('db1', INIT)['token']}")
+    assert as_json("db3", f"{INIT} --first-id 101")["member"] == "m101"
+    refused("db3", f"{INIT} --first-id 1", "--first-id contradicts")
+    password, page = run("db1", "cat /etc/regent/app"), Page("backup/standby-clusters")
+    run("db1", f"{client(password)} 'CREATE TABLE orders (id int PRIMARY KEY)'")
+
+    def write(row, router, readers=HOSTS):
+        run(router, f"{client(password)} 'INSERT INTO orders VALUES ({row})'", poll=True)
+        for host in readers:
+            ids = f"{client(password, PORT)} 'SELECT id FROM orders ORDER BY id' | xargs"
+            run(host, ids, " ".join(map(str, range(1, row + 1))), poll=True)
+
+    for host in HOSTS:
+        run(host, "echo far > /etc/regent/other.password")
+    with scp(*HOSTS):
+        page.paste("Prepare the standby's members", "Name the other site", values=site_at(1, 2))
+        page.paste("Name the other site", values=site_at(3), hosts=HOSTS[:2])
+    create_site_login()
+    for host in HOSTS[:2]:
+        run(host, "systemctl reload regent-agent")
+    page.paste("Start the standby")
+    write(1, "db3")
+    run("db3", "regentctl cutover --dry-run", poll=True)
+    page.paste("Planned site switchover")
+    write(2, "db1")
+    page.assert_all_executed()
+
+    run("db3", "systemctl stop regent-agent regent-archive regent-supervisor")
+    run("db1", "regentctl cutover --lost --yes", poll=True)
+    write(3, "db2", HOSTS[:2])
+    run("db3", "systemctl start regent-supervisor regent-agent")
+    write(4, "db1")
 
 
 def start_backups():

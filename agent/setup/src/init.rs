@@ -23,8 +23,6 @@ use crate::{
     CA_DIR, CONFIG, DATA_DIR, ETC, Options, adopt, cluster, fencing, host, instance, join_service, server, token, virtual_ip,
 };
 
-const FIRST_MEMBER_ID: MemberId = MemberId(1);
-
 #[derive(clap::Args)]
 pub struct Args {
     /// Name the cluster. The default is `main`.
@@ -39,6 +37,9 @@ pub struct Args {
     /// Run the database servers on this port. The default is 5432 or 3306.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1024..))]
     port: Option<u16>,
+    /// Number the members from this ID, which is also MySQL's and MariaDB's `server_id`. The default is 1.
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..=4_000_000_000))]
+    first_id: Option<u32>,
     /// Create PostgreSQL's databases with this locale: en_US.UTF-8, or ICU's de-DE. The default, C.UTF-8, sorts by code point.
     #[arg(long, value_name = "NAME", value_parser = initdb_locale_args, conflicts_with_all = ["from", "store"])]
     locale: Option<String>,
@@ -80,7 +81,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         };
         let config =
             plan.as_ref().map_or_else(|| Ok(Config::load(Path::new(CONFIG))?), |plan| config_text::parse(&plan.config))?;
-        let has_ca = plan.as_ref().map_or_else(|| Path::new(CA_DIR).join("ca.key").exists(), |plan| plan.id == FIRST_MEMBER_ID);
+        let has_ca = plan.as_ref().map_or_else(|| Path::new(CA_DIR).join("ca.key").exists(), |plan| plan.received_ca().is_none());
         let message = format!(
             "this host is already in cluster {}: run `regent init` where {CA_DIR} exists, or `regent replace-ca` if it is lost",
             config.cluster
@@ -164,7 +165,8 @@ async fn plan(args: &Args) -> anyhow::Result<Plan> {
     template.extend(devices.as_ref().map(|_| format!("fencing_file: {}\n", fencing::FILE)));
     template.extend(args.virtual_ip.map(|address| format!("virtual_ip: {{ address: {} }}\n", json!(address))));
     let machine = Machine { address, server: Some(server), cache_mb };
-    let mut plan = Plan { disable: instances, adopt, rebuild, ..Plan::new(&template, FIRST_MEMBER_ID, &machine, &[])? };
+    let id = MemberId(args.first_id.unwrap_or(1).into());
+    let mut plan = Plan { disable: instances, adopt, rebuild, ..Plan::new(&template, id, &machine, &[])? };
     plan.files.extend(files);
     plan.overrides_cache = args.options.cache_mb.is_some();
     let _listeners = (apply::preflight(&mut plan)?, host::listen(address, args.join_port)?);
@@ -221,6 +223,7 @@ fn require_unchanged(args: &Args, config: &Config) -> anyhow::Result<()> {
             args.virtual_ip.is_none() || args.virtual_ip == config.virtual_ip.as_ref().map(|virtual_ip| virtual_ip.address),
         ),
         ("--locale", args.locale.is_none() || args.locale.as_deref() == config.database.as_ref().map(Database::initdb_args)),
+        ("--first-id", args.first_id.is_none_or(|id| config.configured_id() == Some(MemberId(id.into())))),
         ("--engine", args.engine.is_none_or(|engine| engine == config.engine)),
         ("--port", args.port.is_none_or(|port| port == config.server_ports()[0])),
         ("--data-dir", args.data_dir.is_none() || args.data_dir.as_ref() == data_dir),
@@ -233,14 +236,10 @@ fn bootstrap(args: &Args, plan: &Plan, config: &Config, lock: &fs::File) -> anyh
     if !host::has_entries(Path::new(CA_DIR)) {
         // Create the CA in a temporary directory and rename it, so that an interrupted command leaves no partial CA.
         let staging = tempfile::tempdir_in("/var/lib/regent")?;
-        regent_certs::create(
-            &staging.path().join("ca"),
-            &config.cluster,
-            &[(FIRST_MEMBER_ID.0, config.listen.host.to_string())],
-        )?;
+        regent_certs::create(&staging.path().join("ca"), &config.cluster, &[(plan.id.0, config.listen.host.to_string())])?;
         fs::rename(staging.path().join("ca"), CA_DIR)?;
     }
-    apply::certificates(FIRST_MEMBER_ID)?.iter().try_for_each(apply::write)?;
+    apply::certificates(plan.id)?.iter().try_for_each(apply::write)?;
     plan.adopt.iter().try_for_each(|old| adopt::run(plan, old, &args.adoption, lock))?;
     args.rebuild.run(plan, config, lock)?;
     apply::start(plan)

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use regent_core::{EngineKind, Reason};
+use regent_node::pod::existing_data::SET_ASIDE_NAME;
 use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +41,9 @@ impl Instance {
 pub(crate) fn find(engine: EngineKind) -> anyhow::Result<Vec<Instance>> {
     let running: BTreeMap<PathBuf, Option<String>> =
         host::glob_paths("/proc/[0-9]*").filter_map(|path| server_process(&path)).collect();
-    let packaged = DATA_DIRS.into_iter().flat_map(host::glob_paths).filter_map(|path| fs::canonicalize(&path).ok());
+    let packaged =
+        DATA_DIRS.into_iter().flat_map(host::glob_paths).filter(|path| !path.to_string_lossy().contains(SET_ASIDE_NAME));
+    let packaged = packaged.filter_map(|path| fs::canonicalize(&path).ok());
     let directories: BTreeSet<PathBuf> = packaged.chain(running.keys().cloned()).collect();
     let marker = if engine == EngineKind::Postgres { "global/pg_control" } else { "mysql" };
     let inspect = |directory: PathBuf| {

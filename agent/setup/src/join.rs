@@ -49,17 +49,15 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn join(args: &Args, token: &Token) -> anyhow::Result<()> {
-    let ca_path = Path::new(TLS_DIR).join("ca.pem");
     let mut pending = match apply::setup_state()? {
         SetupState::Fresh => Some(negotiate(args, token).await?),
         SetupState::Interrupted(plan) => {
-            let ca =
-                plan.files.iter().find(|file| file.path == ca_path).context("`regent init` was interrupted here: repeat it")?;
+            let ca = plan.received_ca().context("`regent init` was interrupted here: repeat it")?;
             require_unchanged(args, token, &config_text::parse(&plan.config)?, &ca.text)?;
             Some(plan)
         }
         SetupState::Configured => {
-            require_unchanged(args, token, &Config::load(Path::new(CONFIG))?, &apply::read(&ca_path)?)?;
+            require_unchanged(args, token, &Config::load(Path::new(CONFIG))?, &apply::read(Path::new(TLS_DIR).join("ca.pem"))?)?;
             apply::require_running()?;
             None
         }

@@ -56,6 +56,11 @@ impl File {
 }
 
 impl Plan {
+    /// The CA that `regent join` received. The plan of `regent init` has none.
+    pub(crate) fn received_ca(&self) -> Option<&File> {
+        self.files.iter().find(|file| file.path == Path::new(crate::TLS_DIR).join("ca.pem"))
+    }
+
     /// Plans the configuration files and services of member `id`. `others` are the existing members. `regent init` and
     /// `regent join` add the passwords and certificates later.
     pub(crate) fn new(template: &str, id: MemberId, machine: &Machine, others: &[Peer]) -> anyhow::Result<Self> {
