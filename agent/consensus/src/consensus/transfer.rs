@@ -49,7 +49,7 @@ async fn abort_transfer(raft: Raft, term: u64, to: MemberId, delay: Duration) {
     if metrics.state != ServerState::Leader || metrics.current_term != term {
         return;
     }
-    tracing::info!(%to, term, "No member took over the Raft leadership: starting an election");
+    tracing::info!(to_id = %to, term, "No member took over the Raft leadership: starting an election");
     // Step down by simulating the vote request that `to` should have sent. An unused vote is harmless, and if `to` is the leader
     // by now, nothing changes.
     let request = VoteRequest {

@@ -42,6 +42,8 @@ impl Archiver {
         let is_current = (&view.cluster_id, view.life) == (&end.cluster_id, end.incarnation) && !has_successor;
         if is_current {
             let at = clock::from_unix_ms(end.at_ms).context("the final position has an invalid time")?;
+            // With this fixed time, a stopped primary never accepts a gap. That would only make these commits unrestorable, while a
+            // replica may still fill it after the next start.
             let primary = self.primary_info(&view, end.epoch, end.position, at);
             match self.upload(&view, &primary).await {
                 Ok(()) => tracing::info!(position = %primary.held, "Archived the last commit before the shutdown"),

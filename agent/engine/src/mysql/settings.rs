@@ -249,7 +249,7 @@ pub(crate) const MANAGED: &[&str] = &[
     "replica-exec-mode=STRICT",
     "replica-skip-errors=OFF",
     // Longer than the stalls that Regent tolerates by default, to avoid reconnects, which STOP REPLICA cannot interrupt. The
-    // agent handles a stalled connection earlier.
+    // agent handles a stalled connection earlier. Its `NET_TIMEOUT` must have the same value.
     "replica-net-timeout=8",
     "rpl-stop-replica-timeout=10",
     "performance-schema=ON",

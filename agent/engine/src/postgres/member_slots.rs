@@ -196,7 +196,7 @@ impl Postgres {
             let Some((member, _)) = parse_application_name(slot.text("name")) else { continue };
             if !self.state().cdc.evicted.contains(&member) {
                 let retained = slot.text("kept");
-                tracing::error!(%member, retained, free_space, "dropping a replica, which will be recloned: the WAL retained for it would fill this volume");
+                tracing::error!(member_id = %member, retained, free_space, "dropping a replica, which will be recloned: the WAL retained for it would fill this volume");
                 self.evict_replica(member);
             }
         }
@@ -226,7 +226,7 @@ impl Postgres {
                 Ok::<(), EngineError>(())
             };
             if let Err(error) = eviction.await {
-                tracing::warn!(%error, %member, "the WAL retained for a slow replica will be freed later");
+                tracing::warn!(%error, member_id = %member, "the WAL retained for a slow replica will be freed later");
             }
             if let Ok(mut state) = shared.lock() {
                 state.cdc.evicted.retain(|other| *other != member);

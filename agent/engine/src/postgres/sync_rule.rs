@@ -324,7 +324,7 @@ impl Postgres {
             empty_polls = if remaining.is_empty() { empty_polls + 1 } else { 0 };
             call.pause(Duration::from_millis(5), "the member's stream to end").await?;
         }
-        tracing::info!(%member, "Locked a replica out");
+        tracing::info!(member_id = %member, "Locked a replica out");
         Ok(())
     }
 

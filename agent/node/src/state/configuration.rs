@@ -52,7 +52,7 @@ pub fn write(path: &Path, contents: &[u8]) -> io::Result<()> {
 
 /// Where an offline restore or a major upgrade keeps the agent's previous directory.
 pub fn previous_dir(agent_dir: &Path) -> PathBuf {
-    with_suffix(agent_dir, ".before")
+    with_suffix(agent_dir, regent_supervisor::external_dirs::BEFORE_SUFFIX)
 }
 
 /// The directory with the agent's copy. Until an agent has run after a restore or upgrade, that is the previous one.

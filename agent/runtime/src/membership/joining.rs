@@ -24,7 +24,6 @@ use regent_core::message::{Join, JoinReply, PeerReply, PeerRequest};
 use regent_node::config::{Config, TlsFiles};
 use regent_node::logs::LogControl;
 use regent_node::setup::load_tls;
-use regent_sys::file::with_suffix;
 use tokio::time::{Instant, sleep};
 
 use super::joining_api::JoiningBackend;
@@ -237,7 +236,7 @@ impl JoinRound {
     /// `regent restore --follow`. Their own refusal advises removing this member, although it has the restored data.
     fn missed_restore_hint(&self, config: &Config) -> Option<String> {
         let reason = self.refusal.as_ref().filter(|_| self.admitted.is_none() && !self.refused_by.is_empty())?;
-        with_suffix(&config.directory, ".before").exists().then(|| {
+        regent_node::state::configuration::previous_dir(&config.directory).exists().then(|| {
             format!(
                 "this member has an unconfirmed restore or upgrade: if {} missed the --follow step, stop Regent there and run \
                  it; otherwise {reason}",
