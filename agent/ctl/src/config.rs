@@ -127,7 +127,9 @@ pub(crate) async fn run(client: &Client, command: ConfigCommand, output: Output)
         ConfigCommand::History => {
             let History { history, not_in_force } = connect().await?.verbatim().get(PATH).await?;
             if let Some(version) = not_in_force {
-                eprintln!("warning: the settings of version {version} are not in force: see `regentctl config show`");
+                crate::terminal::note(&format!(
+                    "warning: the settings of version {version} are not in force: see `regentctl config show`"
+                ));
             }
             return crate::print(output, &history, || outcome::history(history.iter()));
         }

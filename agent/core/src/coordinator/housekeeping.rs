@@ -125,7 +125,9 @@ impl Coordinator {
                 return None;
             }
             self.switchover_blocked.take_if(|(id, _)| *id != request.id);
-            return match self.switchover_obstacle(now, request.to) {
+            // A handover also fences a site that was declared lost, so nothing may block it. A planned one is checked beforehand.
+            let is_handover = request.to.is_some_and(MemberId::is_source);
+            return match self.switchover_obstacle(now, request.to).filter(|_| !is_handover) {
                 None => Some((PromotionReason::Switchover, request.reason)),
                 Some(reason) => {
                     let (_, since) = *self.switchover_blocked.get_or_insert((request.id, now));

@@ -253,8 +253,8 @@ impl Coordinator {
             return false;
         };
         let successor = self.pending_switchover().map(|request| request.heir.clone()).filter(|successor| !successor.is_empty());
-        let in_time =
-            replacement.stepped_down && now.at_least_since(replacement.freezing_since) < self.deadline(CATCH_UP_TIMEOUT);
+        let (waited, timeout) = (now.at_least_since(replacement.freezing_since), self.deadline(CATCH_UP_TIMEOUT));
+        let in_time = replacement.stepped_down && waited < timeout;
         let (Some(successor), Some(position), true) = (successor, replacement.final_position.clone(), in_time) else {
             if let Some(replacement) = self.replacement.as_mut() {
                 replacement.target = None;
@@ -268,9 +268,10 @@ impl Coordinator {
         let caught_up = candidates.iter().filter(|(_, candidate)| candidate.unfit.is_none() && !candidate.forgot);
         let holders: BTreeSet<MemberId> = caught_up.map(|(id, _)| *id).collect();
         let is_replicated = match self.state.sync.mode {
-            SyncMode::Sync => enough_answers(&self.state, &holders),
+            SyncMode::Sync if self.state.sync.required_acks > 0 => enough_answers(&self.state, &holders),
             SyncMode::Degraded => true,
-            _ => !holders.is_empty(),
+            // No commit has waited for a replica, and there may be none.
+            _ => !holders.is_empty() || waited > timeout / 2,
         };
         "the standby cluster takes over".clone_into(&mut self.status);
         if !is_vacated && !proposed {

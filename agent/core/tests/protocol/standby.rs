@@ -445,3 +445,25 @@ fn no_command_sequence_promotes_a_member_while_the_source_may_write() {
     }
     assert!(cutovers > 100 && rollbacks > 100, "only {cutovers} cutovers and {rollbacks} rollbacks");
 }
+
+/// This is how the surviving site fences one that returns.
+#[test]
+fn site_without_a_replica_hands_over() {
+    for mode in [SyncMode::Sync, SyncMode::Async, SyncMode::Degraded] {
+        let mut state = crate::support::serving_cluster();
+        (state.sync.mode, state.sync.required_acks) = (mode, 0);
+        state.sync.members.clear();
+        let mut coordinator = Coordinator::new(A, 1, Arc::new(state.clone()), clock_at(0));
+        coordinator.step(clock_at(1), Input::Renew { token: 1, renew: crate::support::renew(A, false) });
+        assert_eq!(state.apply(Command::RequestHandOver { epoch: Epoch(1), heir: "other".to_owned() }), Applied::Changed);
+        let sent = orders(&coordinator.step(clock_at(2), Input::State(Arc::new(state.clone()))));
+        let [(A, Order::Demote { ballot, epoch })] = sent[..] else { panic!("{mode:?}: {sent:?}") };
+        let answer = Some(Answer::Vacated { epoch, position: Some(position(9)) });
+        let (_, vacate) = first_proposal(&coordinator.step(clock_at(3), Input::Answered { from: A, ballot, answer })).unwrap();
+        assert_eq!(state.apply(vacate), Applied::Changed);
+        let mut outputs = coordinator.step(clock_at(4), Input::State(Arc::new(state.clone())));
+        outputs.extend(coordinator.step(clock_at(3000), Input::Tick { wall_ms: 0 }));
+        state.apply(first_proposal(&outputs).unwrap_or_else(|| panic!("{mode:?}: {outputs:?}")).1);
+        assert!(is_handed_over(&state), "{mode:?}");
+    }
+}

@@ -95,7 +95,7 @@ pub(super) async fn apply_recorded(shared: &Shared, settings: Settings) -> Resul
 
 #[cfg(test)]
 mod tests {
-    use regent_core::Durability;
+    use regent_core::settings::Durability;
 
     use super::*;
 

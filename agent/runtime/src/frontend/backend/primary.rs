@@ -97,7 +97,7 @@ impl AgentBackend {
         let SwitchoverRequest { to, force, cutover, dry_run, options, actor } = request;
         let policy = self.shared.switchover_policy().for_request(options, force).map_err(ActError::Invalid)?;
         if dry_run {
-            return self.dry_run(self.check_request(request).await?, to, policy).await;
+            return Ok(self.dry_run(self.check_request(request).await?, to, policy));
         }
         if cutover {
             return self.request_switchover(self.check_request(request).await?, to).await;
@@ -120,11 +120,6 @@ impl AgentBackend {
         if !force && let Some(behind) = self.told_cluster().await.version_conflict(to) {
             return Err(ActError::Conflict(format!("{behind}, or use --force")));
         }
-        // Read the epoch again, because it may have changed during the checks.
-        self.checked_epoch(cutover)
-    }
-
-    async fn dry_run(&self, epoch: Epoch, to: Option<MemberId>, policy: Policy) -> Result<Value, ActError> {
         let state = self.shared.state();
         let source = self.shared.external.as_ref().filter(|_| state.is_standby()).zip(state.created.as_ref());
         if let Some((source, created)) = source
@@ -132,9 +127,15 @@ impl AgentBackend {
         {
             return Err(ActError::Conflict(refusal));
         }
+        // Read the epoch again, because it may have changed during the checks.
+        self.checked_epoch(cutover)
+    }
+
+    fn dry_run(&self, epoch: Epoch, to: Option<MemberId>, policy: Policy) -> Value {
+        let state = self.shared.state();
         let name = |id: MemberId| state.members.get(&id).map_or_else(|| id.to_string(), |member| member.name.clone());
         let message = format!("would hand over to {}", to.map_or_else(|| "the best candidate".to_owned(), name));
-        Ok(json!({ "dry_run": true, "message": message, "epoch": epoch, "keep_sessions": policy.keep_sessions }))
+        json!({ "dry_run": true, "message": message, "epoch": epoch, "keep_sessions": policy.keep_sessions })
     }
 
     async fn prepare_and_request(
@@ -190,8 +191,9 @@ impl AgentBackend {
                 "older agents do not support standby clusters: upgrade those of {names} first"
             )));
         }
-        self.check_with_retry(Some(MemberId::SOURCE), false).await?;
+        // The request itself must not be refused, because it may fence this site after it was declared lost.
         if dry_run {
+            self.check_with_retry(Some(MemberId::SOURCE), false).await?;
             return Ok(json!({ "dry_run": true, "message": "would stop all writes here", "epoch": state.epoch }));
         }
         let mut reply = self.propose(command).await?;
