@@ -208,8 +208,8 @@ rows:
     run: chaos/manual/run.sh test_units.py
   - name: setup/join
     needs: [root]
-    seconds: 300
-    run: chaos/manual/fresh.sh $ENGINE test_setup.py -k 'page or refusals or interrupted'
+    seconds: 440
+    run: chaos/manual/fresh.sh $ENGINE test_setup.py -k 'page or standby or refusals or interrupted'
   - name: setup/data
     needs: [root]
     seconds: 270

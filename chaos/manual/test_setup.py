@@ -367,7 +367,9 @@ def test_standby_site():
     run("db1", "regentctl cutover --lost --yes", poll=True)
     write(3, "db2", HOSTS[:2])
     run("db3", "systemctl start regent-supervisor regent-agent")
-    write(4, "db1")
+    run("db3", "regentctl list || true", "standby of the source server…", poll=True)
+    run("db3", "regentctl reclone m101 --force --yes", poll=True)
+    write(4, "db3")
 
 
 def start_backups():
