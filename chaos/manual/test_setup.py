@@ -358,18 +358,24 @@ def test_standby_site():
         run(host, "systemctl reload regent-agent")
     page.paste("Start the standby")
     write(1, "db3")
+    # The standby replicates from db2.
+    run("db2", "systemctl stop --no-block regent-agent regent-supervisor; systemctl kill -s KILL regent-agent regent-supervisor")
+    write(2, "db1", ["db3"])
+    run("db2", "systemctl start regent-supervisor regent-agent")
     run("db3", "regentctl cutover --dry-run", poll=True)
     page.paste("Planned site switchover")
-    write(2, "db1")
+    write(3, "db1")
     page.assert_all_executed()
 
     run("db3", "systemctl stop regent-agent regent-archive regent-supervisor")
     run("db1", "regentctl cutover --lost --yes", poll=True)
-    write(3, "db2", HOSTS[:2])
+    write(4, "db2", HOSTS[:2])
     run("db3", "systemctl start regent-supervisor regent-agent")
     run("db3", "regentctl list || true", "standby of the source server…", poll=True)
+    database = "-- -At app" if ENGINE == "postgres" else "-- -N app"
+    run("db3", f"regentctl sql --user regent --member m101 -c 'SELECT max(id) FROM orders' {database}", "3", poll=True)
     run("db3", "regentctl reclone m101 --force --yes", poll=True)
-    write(4, "db3")
+    write(5, "db3")
 
 
 def start_backups():

@@ -406,7 +406,11 @@ fn outcome_reason<'a>(entry: &'a HistoryEntry, view: &'a ClusterView) -> &'a str
 }
 
 fn summary(action: &str, view: &ClusterView, entry: &HistoryEntry) -> String {
-    let lost = if entry.lost == 0 { String::new() } else { format!("\nlost about {}", entry.lost) };
+    let lost = if entry.lost == 0 {
+        String::new()
+    } else {
+        format!("\nlost about {}", crate::tables::format_log_amount(entry.lost, view))
+    };
     // After a forced failover, show what is known about the data loss.
     let details = if entry.reason == PromotionReason::Forced { format!("\n{}", entry.why) } else { String::new() };
     format!(

@@ -285,7 +285,7 @@ fn sync_state(member: &MemberView, view: &ClusterView) -> &'static str {
 }
 
 /// Formats an amount of WAL in bytes, or of binlog in transactions.
-fn format_log_amount(amount: u64, view: &ClusterView) -> String {
+pub(crate) fn format_log_amount(amount: u64, view: &ClusterView) -> String {
     if view.engine != Some(EngineKind::Postgres) {
         return format!("{amount} txn");
     }

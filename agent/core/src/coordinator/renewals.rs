@@ -21,7 +21,8 @@ const MAX_SWITCHOVER_LAG: Duration = Duration::from_millis(2500);
 impl Coordinator {
     pub(super) fn on_renew(&mut self, now: Clocks, token: u64, renew: Renew) {
         let Renew { from, incarnation, request, nonce, lease_for, report } = renew;
-        if self.state.is_removed(from) {
+        // A report on the former source server may still be under way after the cutover.
+        if self.state.is_removed(from) || (from.is_source() && !self.state.is_standby()) {
             self.reply(token, RenewReply::Denied { request, reason: format!("{from} was removed from the cluster") });
             return;
         }

@@ -157,12 +157,13 @@ impl Member {
 
     /// The apply lag, capped by the time since the server was last caught up. The cap is needed because the lag that the server
     /// reports compares two hosts' clocks, which may be minutes apart. MariaDB's lag stands still while its applier does, so the
-    /// time without progress is the minimum.
+    /// time without progress is the minimum. A disconnected replica that lacks writes lags since its last message.
     fn lag_ms(&self, now: Clocks, facts: &super::ServerFacts) -> u64 {
         let since = self.caught_up_at.map(|at| u64::try_from(now.at_least_since(at).as_millis()).unwrap_or(u64::MAX));
         let stalled = u64::try_from(self.apply_time.stalled().as_millis()).unwrap_or(u64::MAX);
         let lag_ms = if facts.lag_ms == 0 { 0 } else { facts.lag_ms.max(stalled) };
-        lag_ms.min(since.map_or(u64::MAX, |since| since.max(1)))
+        let unheard = self.behind_since.and_then(|_| self.disconnected_for(now)).unwrap_or_default();
+        lag_ms.min(since.map_or(u64::MAX, |since| since.max(1))).max(u64::try_from(unheard.as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Whether `strict` durability prevents this member's reclone. A replica must leave the sync set before a reclone discards

@@ -136,6 +136,17 @@ impl Member {
         (patience * 3 / 5).max(patience.min(Duration::from_secs(3)))
     }
 
+    /// How long a replica has received nothing, if that is too long.
+    pub(super) fn disconnected_for(&self, now: Clocks) -> Option<Duration> {
+        let silence = match &self.status {
+            // The servers take longer to give up a silent connection.
+            Some((at, ServerFacts { receiver: Some(receiver), .. })) if receiver.connected => self.silence(*at, *receiver),
+            _ => now.at_least_since(self.last_received?),
+        };
+        (matches!(self.server, Server::Up(ServerMode::Following { .. })) && silence > self.disconnected_after())
+            .then_some(silence)
+    }
+
     /// What keeps a running replica from being current. A receiver that is only being restarted is no problem yet.
     pub(super) fn replication_problems(&self, now: Clocks) -> Vec<String> {
         let error = self.facts().map(|facts| facts.error.clone()).filter(|error| !error.is_empty());
@@ -143,13 +154,7 @@ impl Member {
             // A stopped receiver's last error no longer matters, but the applier's prevents a promotion.
             return error.into_iter().filter(|error| crate::Reasons::parse(error).has(Reason::ApplierStopped)).collect();
         }
-        let silence = match &self.status {
-            // The servers take longer to give up a silent connection.
-            Some((at, ServerFacts { receiver: Some(receiver), .. })) if receiver.connected => self.silence(*at, *receiver),
-            _ => self.last_received.map_or(Duration::ZERO, |at| now.at_least_since(at)),
-        };
-        let is_disconnected = silence > self.disconnected_after();
-        let disconnected = is_disconnected.then(|| Reason::ReplicaDisconnected.tag("not connected to the primary"));
+        let disconnected = self.disconnected_for(now).map(|_| Reason::ReplicaDisconnected.tag("not connected to the primary"));
         let mut problems: Vec<String> = disconnected.into_iter().chain(error).collect();
         problems.dedup();
         problems

@@ -82,6 +82,15 @@ fn replica_with_incorrect_rows_is_not_chosen_as_upstream() {
 }
 
 #[test]
+fn lost_replica_is_given_up_as_upstream() {
+    let mut remote = ClusterView { sync: SyncView { required_acks: 1, ..SyncView::default() }, ..cluster_view([9, 8, 9]) };
+    for (lost, next) in [(2, "a2:3306"), (1, "a1:3306")] {
+        remote.members[lost].why_not = crate::Reason::MemberUnreachable.tag("silent");
+        assert_eq!(chosen_upstream(&remote, Some("a3:3306"), 0).as_deref(), Some(next));
+    }
+}
+
+#[test]
 fn server_with_unverifiable_certificate_is_not_chosen_as_upstream() {
     let remote = ClusterView { sync: SyncView { required_acks: 1, ..SyncView::default() }, ..cluster_view([9, 8, 9]) };
     let source = |unverified: &[&str]| choose_upstream(&remote, Some("a3:3306"), 0, |address| !unverified.contains(&address));

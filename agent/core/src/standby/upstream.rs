@@ -17,8 +17,12 @@ pub fn choose_upstream(
     is_verified: impl Fn(&str) -> bool,
 ) -> Option<String> {
     let is_caught_up = |member: &&MemberView| member.position_amount.is_some_and(|amount| amount >= own_position);
-    // A stale replica would keep the standby behind, although its own replication looks healthy.
-    let is_advancing = |member: &&MemberView| !Health::of(member, view).is_stale();
+    // A stale replica would keep the standby behind, although its own replication looks healthy. So would a lost one, whose last
+    // report says that it runs.
+    let is_advancing = |member: &&MemberView| {
+        let health = Health::of(member, view);
+        !health.is_stale() && health.reachable.known() != Some(false)
+    };
     let is_running = |member: &&MemberView| member.server == ServerStatus::Running && !member.database_address.is_empty();
     let running_replicas = || view.members.iter().filter(|member| member.role == Role::Replica).filter(is_running);
     let is_verified = |member: &&MemberView| is_verified(&member.database_address);

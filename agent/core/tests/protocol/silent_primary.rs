@@ -2,10 +2,10 @@
 //! for a reconnect attempt when it stops the receiver.
 
 use regent_core::member::{Input, Op, OpOutcome, Output, Record, Responder, ServerFacts};
-use regent_core::message::Receiver;
+use regent_core::message::{Receiver, RenewReply};
 use regent_core::{ClusterState, EngineKind, Epoch, Reason, Settings};
 
-use super::support::{A, Harness, ballot, clock_at, follow, op, server_facts, serving_cluster};
+use super::support::{A, Harness, ballot, clock_at, follow, op, position, server_facts, serving_cluster};
 
 const SILENT_RECEIVER: Receiver = Receiver { connected: true, silent_ms: 1500, receives: false };
 
@@ -62,6 +62,26 @@ fn silent_replica_stays_disconnected_when_its_server_gives_up_the_connection() {
         b.member.report(clock_at(b.now)).problems().has(Reason::ReplicaDisconnected)
     };
     assert_eq!([is_disconnected(true, 2000), is_disconnected(true, 8000), is_disconnected(false, 0)], [false, true, true]);
+}
+
+#[test]
+fn disconnected_replica_lags_if_it_lacks_writes() {
+    let lag_ms = |primary_has| {
+        let mut b = replica(EngineKind::Mysql, 5000);
+        b.step(status(Some(Receiver { connected: true, silent_ms: 0, receives: false })));
+        b.now += 60_000;
+        b.step(Input::Renewed(RenewReply::Noted {
+            request: 1,
+            quorum_age_ms: None,
+            primary_holds: Some(position(primary_has)),
+            service_pending: false,
+            successor_soon: false,
+            writable_ago_ms: None,
+        }));
+        b.step(status(None));
+        b.member.report(clock_at(b.now)).lag_ms
+    };
+    assert_eq!([lag_ms(0), lag_ms(9)], [Some(0), Some(60_000)]);
 }
 
 #[test]

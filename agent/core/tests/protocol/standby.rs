@@ -467,3 +467,12 @@ fn site_without_a_replica_hands_over() {
         assert!(is_handed_over(&state), "{mode:?}");
     }
 }
+
+#[test]
+fn late_report_on_the_source_is_dropped_after_the_cutover() {
+    let mut coordinator = Coordinator::new(A, 1, Arc::new(crate::support::serving_cluster()), clock_at(0));
+    for id in [B, SOURCE] {
+        coordinator.step(clock_at(1), report_input(id, 9, false));
+    }
+    assert_eq!(coordinator.reports(clock_at(2)).map(|(id, ..)| id).collect::<Vec<_>>(), [B]);
+}

@@ -308,6 +308,7 @@ impl Site {
             let max_wait = if view.switchover.is_some() { max_wait * SLOW_SITE_FACTOR } else { max_wait };
             match standby::final_position(&view, successor, last_epoch) {
                 Some(to) => return Ok(to.clone()),
+                _ if view.epoch > last_epoch => bail!("the other site has changed its primary meanwhile"),
                 _ if view.epoch == last_epoch && view.has_later_history(&before) && view.switchover.is_none() => {
                     bail!("the other site remains active: {}", view.history.last().map_or("", |entry| &entry.why))
                 }

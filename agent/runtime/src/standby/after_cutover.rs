@@ -37,7 +37,10 @@ impl Standby {
             ))),
             Verdict::StepDown => Some(Reason::SiteSteppedDown.tag(self.step_down(state, &other.view, &address).await)),
             Verdict::Fence if self.fence_site(state, &address).await => None,
-            Verdict::Fence | Verdict::SplitBrain => Some(Reason::SiteSplitBrain.tag(format!(
+            Verdict::Fence => Some(Reason::SiteSplitBrain.tag(format!(
+                "split brain: {address} of the lost site is back, cannot be fenced yet and may accept writes: stop that site"
+            ))),
+            Verdict::SplitBrain => Some(Reason::SiteSplitBrain.tag(format!(
                 "split brain: this cluster and {address} both accept writes: choose the site to keep, and stop the other"
             ))),
         }

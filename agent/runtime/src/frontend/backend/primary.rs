@@ -183,8 +183,8 @@ impl AgentBackend {
             return Ok(reply);
         }
         let members = self.told_cluster().await.members;
-        let older: Vec<&str> =
-            members.iter().filter(|view| view.age_ms.is_some() && !view.hands_over).map(|view| view.name.as_str()).collect();
+        let agents = members.iter().filter(|view| view.age_ms.is_some() && !view.id.is_source());
+        let older: Vec<&str> = agents.filter(|view| !view.hands_over).map(|view| view.name.as_str()).collect();
         if !older.is_empty() {
             let names = older.join(", ");
             return Err(ActError::Conflict(format!(
