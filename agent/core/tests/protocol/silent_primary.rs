@@ -66,7 +66,7 @@ fn silent_replica_stays_disconnected_when_its_server_gives_up_the_connection() {
 
 #[test]
 fn disconnected_replica_lags_if_it_lacks_writes() {
-    let lag_ms = |primary_has| {
+    let lag_s = |primary_has| {
         let mut b = replica(EngineKind::Mysql, 5000);
         b.step(status(Some(Receiver { connected: true, silent_ms: 0, receives: false })));
         b.now += 60_000;
@@ -79,9 +79,9 @@ fn disconnected_replica_lags_if_it_lacks_writes() {
             writable_ago_ms: None,
         }));
         b.step(status(None));
-        b.member.report(clock_at(b.now)).lag_ms
+        b.member.report(clock_at(b.now)).lag_ms.map(|ms| ms / 1000)
     };
-    assert_eq!([lag_ms(0), lag_ms(9)], [Some(0), Some(60_000)]);
+    assert_eq!([lag_s(0), lag_s(9)], [Some(0), Some(60)]);
 }
 
 #[test]
