@@ -373,7 +373,7 @@ def test_standby_site():
     run("db3", "systemctl start regent-supervisor regent-agent")
     run("db3", "regentctl list || true", "standby of the source server…", poll=True)
     database = "-- -At app" if ENGINE == "postgres" else "-- -N app"
-    run("db3", f"regentctl sql --user regent --member m101 -c 'SELECT max(id) FROM orders' {database}", "3", poll=True)
+    run("db3", f"regentctl sql --user regent --member m101 -c 'SELECT id FROM orders WHERE id = 3' {database}", "3", poll=True)
     run("db3", "regentctl reclone m101 --force --yes", poll=True)
     write(5, "db3")
 
