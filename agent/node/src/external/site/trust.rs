@@ -16,7 +16,8 @@ use tokio::time::{Instant, timeout};
 
 use super::{REPLY_TIMEOUT, Site};
 
-/// How often the trust anchors are fetched. `RETRY_INTERVAL` applies instead while a server's certificate is unknown.
+/// How often the trust anchors are fetched. `RETRY_INTERVAL` applies instead while a server's certificate is unknown, and
+/// while the upstream changes: a recloned MySQL server has a new CA.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -57,12 +58,13 @@ fn merge(replies: impl Iterator<Item = BTreeMap<String, ServerTls>>) -> BTreeMap
 }
 
 impl SiteTrust {
-    fn is_refresh_due(&self, wanted: &BTreeSet<String>) -> bool {
+    fn is_refresh_due(&self, wanted: &BTreeSet<String>, is_switching: bool) -> bool {
         // Count a server as known if its agents publish only the certificate itself (`pin`) and no CA. A pin is unusable outside
         // its own cluster, but retrying would not change that.
         let is_known =
             |address: &String| self.published.get(address).is_some_and(|tls| !tls.anchors.is_empty() || !tls.pin.is_empty());
-        let pause = if !wanted.is_empty() && wanted.iter().all(is_known) { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+        let is_settled = !is_switching && !wanted.is_empty() && wanted.iter().all(is_known);
+        let pause = if is_settled { REFRESH_INTERVAL } else { RETRY_INTERVAL };
         self.fetched_at.is_none_or(|at| at.elapsed() >= pause)
     }
 
@@ -117,7 +119,9 @@ impl Site {
             let members = state.view.iter().flat_map(|view| &view.members).filter(|peer| peer.server != ServerStatus::Witness);
             let addresses = members.map(|member| normalize(&member.database_address));
             let wanted: BTreeSet<String> = addresses.filter(|address| !address.is_empty()).collect();
-            if !state.server_trust.is_refresh_due(&wanted) {
+            let is_switching =
+                state.candidate_upstream != state.upstream.source || state.configured_upstream.as_ref() != Some(&state.upstream);
+            if !state.server_trust.is_refresh_due(&wanted, is_switching) {
                 return;
             }
             state.server_trust.fetched_at = Some(Instant::now());
@@ -220,9 +224,9 @@ mod tests {
         let fetched_at = Instant::now().checked_sub(RETRY_INTERVAL * 2);
         let mut servers = SiteTrust { published: reply(&[("a:1", &certificate("a"))]), fetched_at, ..SiteTrust::default() };
         let wanted = |addresses: &[&str]| addresses.iter().map(|address| (*address).to_owned()).collect();
-        assert!(!servers.is_refresh_due(&wanted(&["a:1"])));
-        assert!(servers.is_refresh_due(&wanted(&["a:1", "b:1"])));
+        assert!(!servers.is_refresh_due(&wanted(&["a:1"]), false) && servers.is_refresh_due(&wanted(&["a:1"]), true));
+        assert!(servers.is_refresh_due(&wanted(&["a:1", "b:1"]), false));
         servers.published.insert("b:1".to_owned(), ServerTls { known: true, pin: certificate("b"), ..ServerTls::default() });
-        assert!(!servers.is_refresh_due(&wanted(&["a:1", "b:1"])), "a pinned certificate counts as known");
+        assert!(!servers.is_refresh_due(&wanted(&["a:1", "b:1"]), false), "a pinned certificate counts as known");
     }
 }
