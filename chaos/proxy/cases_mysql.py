@@ -62,9 +62,10 @@ moves("last_insert_id", ["INSERT numbers VALUES ()"], "SELECT LAST_INSERT_ID(), 
 for kind in ("UNSIGNED", "CHAR CHARSET latin1"):
     setup = [f"SET @v = CAST({value} AS {kind})" for value in ("1", "NULL")]
     moves(f"null_after_a_value/{kind.split()[0]}", setup, "SELECT IFNULL(@v, 1), COLLATION(@v)")
-for variable in ("connection", "results"):
+# MariaDB also sends numbers in UTF-16 then, which the driver cannot read.
+for variable, engine in (("connection", ENGINE), ("results", "mysql")):
     setup = [f"SET character_set_{variable} = utf16", "SET @n = 1.5"]
-    moves(f"wide_character_set/{variable}", setup, f"SELECT CAST(CONCAT_WS(' ', @n, @@character_set_{variable}) AS BINARY)")
+    moves(f"utf16/{variable}", setup, f"SELECT CAST(CONCAT_WS(' ', @n, @@character_set_{variable}) AS BINARY)", only=engine)
 moves("autocommit_off", ["SET autocommit = 0"], "SELECT @@autocommit", 0)
 moves("unlocked_tables", ["LOCK TABLES place READ", "UNLOCK TABLES"], "SELECT 1")
 moves("multiple_results", [], "CALL result(); DO 1; SELECT 2", 1)

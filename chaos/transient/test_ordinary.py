@@ -16,6 +16,8 @@ def test_checks_cause_no_errors_in_the_log(cluster):
     wait_for("a check", lambda: cluster.ctl("verify", "--wait=2m"))
     logs = {host: (host.home / "log").read_text() for host in cluster.hosts}
     assert [host.name for host, log in logs.items() if "authentication failed" in log] == []
+    # The primary also logs one when a replica's receiver is stopped.
+    del logs[cluster.wait_healthy()]
     assert [host.name for host, log in logs.items() if "SSL error" in log] == []
 
 
