@@ -367,7 +367,9 @@ def test_standby_site():
     write(3, "db1")
     page.assert_all_executed()
 
+    run("db1", "! regentctl cutover --lost --dry-run", "…[SourceStillUp]", poll=True)
     run("db3", "systemctl stop regent-agent regent-archive regent-supervisor")
+    run("db1", "regentctl cutover --lost --dry-run", "would promote the most advanced replica (now …")
     run("db1", "regentctl cutover --lost --yes", poll=True)
     write(4, "db2", HOSTS[:2])
     run("db3", "systemctl start regent-supervisor regent-agent")

@@ -116,7 +116,7 @@ fn unknown_backups(cause: &str) -> Failure {
 }
 
 async fn ask_primary(client: &Client, view: &ClusterView) -> Result<Status, Failure> {
-    let primary = view.members.iter().find(|member: &&MemberView| Some(member.id) == view.primary);
+    let primary = view.members.iter().find(|member: &&MemberView| Some(member.id) == view.primary && !member.id.is_source());
     let primary = primary.ok_or_else(|| unknown_backups(&format!("there is no writable primary ({})", view.status)))?;
     // Try the connected member first: it may be the primary, whose advertised address may be unreachable from here.
     if let Ok(status) = client.get::<Status>("/backups").await

@@ -89,6 +89,9 @@ fn client_command(engine: EngineKind, dir: &Path, args: &SqlArgs) -> Result<Comm
     if engine == EngineKind::Postgres {
         // These two would send the password to another server.
         command.env_remove("PGHOSTADDR").env_remove("PGSERVICE").env("PGHOST", dir).env("PGPORT", "5432").env("PGUSER", user);
+        if user == "regent" && std::env::var_os("PGDATABASE").is_none() {
+            command.env("PGDATABASE", "postgres");
+        }
         command
             .envs(password.map(|password| ("PGPASSWORD", password)))
             .args(args.command.iter().flat_map(|sql| ["--command", sql]));

@@ -55,6 +55,13 @@ impl Coordinator {
         stuck.filter_map(|report| candidate.missing_from(report.position.as_ref()?)).max().unwrap_or(0)
     }
 
+    /// The most that a member has beyond `candidate`. An operator may name a candidate that is not the most advanced.
+    fn held_beyond(&self, candidate: &Position) -> u64 {
+        let ahead =
+            self.reports.values().filter_map(|last| last.report.position.as_ref()).filter(|held| held.contains(candidate));
+        ahead.filter_map(|held| candidate.missing_from(held)).max().unwrap_or(0)
+    }
+
     pub(super) fn propose_promotion(
         &mut self,
         now: Clocks,
@@ -73,6 +80,7 @@ impl Coordinator {
         let may_lose = forced || self.state.sync.mode == SyncMode::Async;
         let estimate = if may_lose { self.estimated_loss(now, &min_position) } else { Some(0) };
         let lost = if may_lose { estimate.unwrap_or(0).max(self.received_beyond(&min_position)) } else { 0 };
+        let lost = if forced { lost.max(self.held_beyond(&min_position)) } else { lost };
         let restart = member == replacement.former_primary;
         let reason = match (restart, forced) {
             (true, _) => PromotionReason::Restart,

@@ -162,7 +162,9 @@ impl Member {
         let since = self.caught_up_at.map(|at| u64::try_from(now.at_least_since(at).as_millis()).unwrap_or(u64::MAX));
         let stalled = u64::try_from(self.apply_time.stalled().as_millis()).unwrap_or(u64::MAX);
         let lag_ms = if facts.lag_ms == 0 { 0 } else { facts.lag_ms.max(stalled) };
-        let unheard = self.behind_since.and_then(|_| self.disconnected_for(now)).unwrap_or_default();
+        // A standby cannot see the writes of a source that it does not reach.
+        let may_lack_writes = self.behind_since.is_some() || self.state.is_standby();
+        let unheard = self.disconnected_for(now).filter(|_| may_lack_writes).unwrap_or_default();
         lag_ms.min(since.map_or(u64::MAX, |since| since.max(1))).max(u64::try_from(unheard.as_millis()).unwrap_or(u64::MAX))
     }
 

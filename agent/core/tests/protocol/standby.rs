@@ -476,3 +476,21 @@ fn late_report_on_the_source_is_dropped_after_the_cutover() {
     }
     assert_eq!(coordinator.reports(clock_at(2)).map(|(id, ..)| id).collect::<Vec<_>>(), [B]);
 }
+
+#[test]
+fn forced_cutover_counts_what_another_member_has_beyond_the_promoted_one() {
+    let (mut coordinator, _, outputs) = force_cutover(standby(), Some(ServerStatus::Stopped), None);
+    let Some((_, Order::Freeze { ballot, epoch, .. })) = orders(&outputs).pop() else { panic!("{outputs:?}") };
+    coordinator.step(clock_at(3), report_input(C, 50, false));
+    let mut outputs = Vec::new();
+    for (from, answer) in [
+        (C, Some(Answer::Refused { reason: "busy".to_owned() })),
+        (A, position_answer(ballot, epoch, 8)),
+        (B, position_answer(ballot, epoch, 8)),
+    ] {
+        outputs.extend(coordinator.step(clock_at(4), Input::Answered { from, ballot, answer }));
+    }
+    outputs.extend(coordinator.step(clock_at(9000), Input::Tick { wall_ms: 0 }));
+    let Some((_, Command::Appoint(decision))) = first_proposal(&outputs) else { panic!("{outputs:?}") };
+    assert_eq!(decision.lost, 42);
+}

@@ -7,7 +7,7 @@ use regent_core::logical::NOT_A_STANDBY;
 use regent_core::message::{Role, ServerStatus};
 use regent_core::state::Command;
 use regent_core::switchover::{Options, Policy};
-use regent_core::view::ClusterView;
+use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Epoch, MemberId, Reason, preflight, standby};
 use regent_node::clock;
 use serde_json::{Value, json};
@@ -217,8 +217,10 @@ impl AgentBackend {
             return Err(ActError::Conflict("that member is the primary: it accepts writes again as soon as it can".to_owned()));
         }
         if dry_run {
-            let successor = to.map_or_else(|| describe_most_advanced(&snapshot.1), |to| self.shared.name_of(to));
-            let message = format!("would fence the primary, then promote {successor}, even if it lacks acknowledged writes");
+            self.check_source_is_not_healthy().await?;
+            let fence = if cutover { "" } else { "fence the primary, then " };
+            let successor = describe_successor(&self.told_cluster().await, to);
+            let message = format!("would {fence}promote {successor}, even if it lacks acknowledged writes");
             return Ok(json!({ "dry_run": true, "message": message, "status": snapshot.1.status }));
         }
         let reason = "forced by the API, loss of data accepted".to_owned();
@@ -226,21 +228,39 @@ impl AgentBackend {
         reply["message"] = json!(STARTED_MESSAGE);
         Ok(reply)
     }
+
+    /// Foresees the plainest refusal of a forced cutover. The report of a source that has just been lost gets time to change.
+    async fn check_source_is_not_healthy(&self) -> Result<(), ActError> {
+        let deadline = Instant::now() + TARGET_GRACE * 2;
+        let is_healthy = |member: &MemberView| member.id.is_source() && member.writable && member.why_not.is_empty();
+        while self.told_cluster().await.members.iter().any(is_healthy) {
+            if Instant::now() >= deadline {
+                return Err(ActError::Conflict(
+                    Reason::SourceStillUp.tag("the source server is still up: cut over without --lost"),
+                ));
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+        Ok(())
+    }
 }
 
 /// Only a forecast, because the leader chooses after it has stopped the replicas' receivers.
-fn describe_most_advanced(view: &ClusterView) -> String {
-    let replicas = view.members.iter().filter(|member| Some(member.id) != view.primary && !member.id.is_source());
-    let positions: Vec<_> = replicas.filter_map(|member| Some((member.position_amount?, member.name.as_str()))).collect();
-    let Some((furthest, _)) = positions.iter().max() else { return "the most advanced replica".to_owned() };
-    let names: Vec<_> = positions.iter().filter(|(amount, _)| amount == furthest).map(|(_, name)| *name).collect();
-    format!("the most advanced replica (now {})", names.join(" or "))
+fn describe_successor(view: &ClusterView, to: Option<MemberId>) -> String {
+    let replicas = || view.members.iter().filter(|member| Some(member.id) != view.primary && !member.id.is_source());
+    let furthest = replicas().filter_map(|member| member.position_amount).max();
+    let best = replicas().filter(|member| furthest.is_some() && member.position_amount == furthest);
+    let best = best.map(|member| member.name.as_str()).collect::<Vec<_>>().join(" or ");
+    match replicas().find(|member| Some(member.id) == to) {
+        Some(named) if named.position_amount < furthest => format!("{} and discard the later writes of {best}", named.name),
+        Some(named) => named.name.clone(),
+        None if best.is_empty() => "the most advanced replica".to_owned(),
+        None => format!("the most advanced replica (now {best})"),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use regent_core::view::MemberView;
-
     use super::*;
 
     #[test]
@@ -253,6 +273,9 @@ mod tests {
         };
         let members = (1..).zip([Some(9), Some(7), None, Some(5), Some(7)]).map(member).collect();
         let view = ClusterView { primary: Some(MemberId(1)), members, ..ClusterView::default() };
-        assert_eq!(describe_most_advanced(&view), "the most advanced replica (now m2 or m5)");
+        assert_eq!(
+            [None, Some(2), Some(4)].map(|to| describe_successor(&view, to.map(MemberId))),
+            ["the most advanced replica (now m2 or m5)", "m2", "m4 and discard the later writes of m2 or m5"]
+        );
     }
 }
