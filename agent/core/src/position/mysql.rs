@@ -75,7 +75,8 @@ impl GtidSet {
     /// Whether `other` has a GTID with a higher number than one of this set from the same source.
     #[must_use]
     pub fn precedes_any_of(&self, other: &Self) -> bool {
-        self.sources.iter().any(|(source, own)| own.first() < other.sources.get(source).and_then(|theirs| theirs.last()))
+        let highest = |source| other.sources.get(source)?.last().map(|(_, last)| *last);
+        self.sources.iter().any(|(source, own)| own.first().is_some_and(|(first, _)| Some(*first) < highest(source)))
     }
 
     /// The number of GTIDs. It saturates, because an overflow could make a set look empty.
