@@ -177,7 +177,7 @@ dist: ## build the .deb, .rpm, tarball, image and charts for ARCH into target/di
 # ENGINE has a default for the demos. A scenario runs on all of its engines unless ENGINE is given.
 CHOSEN_ENGINES = $(addprefix --engine=,$(if $(filter file,$(origin ENGINE)),$(ENGINES),$(ENGINE)))
 
-scenario: prepare ## run the scenario NAME (site) or one variant (site/loss), on ENGINE or on all of its engines
+scenario: prepare console-if-possible ## run the scenario NAME (site) or one variant (site/loss), on ENGINE or on all of its engines
 	@chaos/scenario.sh $(or $(NAME),$(error set NAME; `make scenarios` lists the names)) $(CHOSEN_ENGINES) -- $(ARGS)
 
 scenarios: ## list every scenario with its engines, cost and needs
