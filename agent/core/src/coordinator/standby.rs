@@ -132,6 +132,9 @@ impl Coordinator {
         let problem = report.map_or("its status is not known yet", |report| report.trouble.as_str());
         self.status = match (&primary.phase, problem) {
             (Phase::Appointed, _) => "re-enabling writes on the source server".to_owned(),
+            (_, "") if self.switchover_obstacle(now, None).is_some() => {
+                "standby of the source server: no member is ready for a cutover".to_owned()
+            }
             (_, "") => "standby of the source server: regentctl cutover promotes this cluster".to_owned(),
             (_, problem) => format!("standby of the source server: {problem}"),
         };

@@ -494,3 +494,18 @@ fn forced_cutover_counts_what_another_member_has_beyond_the_promoted_one() {
     let Some((_, Command::Appoint(decision))) = first_proposal(&outputs) else { panic!("{outputs:?}") };
     assert_eq!(decision.lost, 42);
 }
+
+#[test]
+fn status_offers_a_cutover_only_while_a_member_can_be_promoted() {
+    let mut coordinator = Coordinator::new(A, 1, Arc::new(standby()), clock_at(0));
+    coordinator.step(clock_at(1), report_input(SOURCE, 9, false));
+    for id in [A, B, C] {
+        coordinator.step(clock_at(1), renew_input(id, Report { wants_reclone: true, ..report(id, 8, false) }));
+    }
+    coordinator.step(clock_at(2), Input::Tick { wall_ms: 0 });
+    assert_eq!(coordinator.status(), "standby of the source server: no member is ready for a cutover");
+
+    coordinator.step(clock_at(3), report_input(B, 9, false));
+    coordinator.step(clock_at(4), Input::Tick { wall_ms: 0 });
+    assert_eq!(coordinator.status(), "standby of the source server: regentctl cutover promotes this cluster");
+}
