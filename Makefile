@@ -28,7 +28,7 @@ MAIN := demo up down build dist image check test test-all scenarios scenario ben
 # Every integration test that needs no database server.
 QUICK_TESTS := $(filter-out engine live,$(sort $(basename $(notdir \
 	$(patsubst %/main.rs,%,$(wildcard $(foreach dir,* */*,$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))))
-SHELLCHECKED := benches/retention/run.sh benches/backup/run.sh $(wildcard packaging/*.sh) benches/sampler.sh charts/tests/cluster/console.sh charts/tests/cluster/platform.sh agent/console/build.sh agent/supervisor/src/check_server.sh .ci/cache .ci/changed .ci/chart-seconds .ci/run .ci/seed $(addprefix chaos/,cargo.sh compat/rustdoc-json.sh compat/semver.sh console/prepare.sh data/run.sh rootfs/installed.sh manual/bmc.sh manual/fresh.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh pods/third-party.sh proxy/run.sh transient/run.sh harness.sh scenario.sh test.sh test-all.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
+SHELLCHECKED := benches/retention/run.sh benches/backup/run.sh $(wildcard packaging/*.sh) benches/sampler.sh charts/tests/cluster/console.sh charts/tests/cluster/platform.sh agent/console/build.sh agent/supervisor/src/check_server.sh .ci/cache .ci/changed .ci/chart-seconds .ci/run .ci/rustc .ci/seed $(addprefix chaos/,cargo.sh compat/rustdoc-json.sh compat/semver.sh console/prepare.sh data/run.sh rootfs/installed.sh manual/bmc.sh manual/fresh.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh pods/third-party.sh proxy/run.sh transient/run.sh harness.sh scenario.sh test.sh test-all.sh test-quick.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -36,6 +36,8 @@ SHELL := /bin/bash
 
 PYTHON = "$$(chaos/apps/install.sh lint)/lint/venv/bin/python" -B
 GENERATE = PYTHONPATH=chaos/compat $(PYTHON) chaos/reference/generate.py $(BUILT)
+# .ci/run replaces this with a build, because its compiler lints (.ci/rustc).
+LINT = clippy --quiet --workspace --all-targets -- -D warnings
 # Tests of servers wait more than they compute: two for each processor.
 THREADS = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(( 2 * $$(nproc) ))}
 OPTIONS = --engine $(ENGINE) --profile $(PROFILE) --rounds $(ROUNDS) $(if $(REPORT),--report $(REPORT)) $(if $(SEED),--seed $(SEED)) $(ARGS)
@@ -187,7 +189,7 @@ plan: ## list the scenarios that CI runs for SEED, or for the last commit
 	@export SEED=$(or $(SEED),$$(.ci/seed)); echo "seed $$SEED"; chaos/scenario.sh --planned --reserve "$$(.ci/chart-seconds)" --changed <(.ci/changed) --list
 
 test: prepare rootfs ## run the unit tests, the simulation, and a real failover and restore on each engine
-	$(call step,unit and simulation tests,REGENT_LIVE=0 $(THREADS) chaos/test.sh --lib --bins $(QUICK_TESTS:%=--test %))
+	$(call step,unit and simulation tests,$(THREADS) chaos/test-quick.sh $(filter-out model sim,$(QUICK_TESTS)))
 	$(call step,controls of the pytest harness,$(PYTHON) -m pytest chaos/blackbox chaos/compat)
 	$(call step,generated references,$(GENERATE) --check)
 	$(call step,failover and restore,chaos/scenario.sh $(ENGINES:%=--engine=%) smoke)
@@ -201,7 +203,7 @@ reference: ## regenerate the CLI and configuration references in docs/reference
 check: prepare console ## check format, lints, crate layers, and compatibility with every release
 	$(call step,format,cargo fmt --all --check)
 	$(call step,shell scripts,shellcheck --external-sources $(SHELLCHECKED))
-	$(call step,lints,chaos/cargo.sh clippy --quiet --workspace --all-targets -- -D warnings)
+	$(call step,lints,chaos/cargo.sh $(LINT))
 	$(call step,stock clients,chaos/apps/lint.sh)
 	$(call step,web console,npm --prefix agent/console/web run --silent check)
 	$(call step,crate layers,$(PYTHON) chaos/compat/layers.py)

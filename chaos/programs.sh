@@ -41,6 +41,8 @@ sed -i '/^\[profile\./,$d' "$work/source/Cargo.toml"
 sed -n '/^\[profile\./,$p' Cargo.toml >>"$work/source/Cargo.toml"
 cp .cargo/config.toml "$work/source/.cargo"
 export BUILD=dev
+# CI's compiler also lints (.ci/rustc), and an old commit cannot be mended for a new lint.
+unset RUSTC_WORKSPACE_WRAPPER
 # The static binaries of this release can neither back up nor restore as root, which the tests are.
 [[ $commit != 45f692c5* ]] || export CARGO_BUILD_TARGET=$HOSTTYPE-unknown-linux-gnu
 targets=$(realpath -m "${CARGO_TARGET_DIR:-target}") cargo=$PWD/chaos/cargo.sh

@@ -46,7 +46,7 @@ jobs:
       - uses: actions/cache@v4
         with:
           path: |
-            /cache/crates
+            /cache/crates-musl
             /cache/programs
           key: regent-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
           restore-keys: regent-

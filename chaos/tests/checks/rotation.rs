@@ -14,7 +14,7 @@ const SEEDS: u64 = 12_000;
 
 /// Executable scripts that have no row in `scenarios.yaml`. They provision, measure, or are a step of a scenario or of `make
 /// test-kube`.
-const OTHER_SCRIPTS: &str = "cargo deny install prepare programs retry scenario test test-all versions \
+const OTHER_SCRIPTS: &str = "cargo deny install prepare programs retry scenario test test-all test-quick versions \
     kube/apart kube/apiserver kube/build kube/check kube/control-plane kube/csi kube/demo kube/down kube/image kube/images \
     kube/inside kube/kube-proxy kube/lost-secret kube/many kube/network kube/node kube/node-init kube/test kube/token \
     kube/turn kube/up kube/volumes";
