@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::time::Duration;
 
 use regent_core::{MemberId, server_settings};
 use regent_engine::SyncRule;
@@ -11,7 +10,7 @@ use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Row as _};
 
 use super::cluster::{Cluster, connect_app, login, superuser};
-use crate::support::wait::TIMEOUT;
+use crate::support::wait::{TIMEOUT, until};
 
 /// Server-wide limits, which Regent's sessions must override.
 const STRICT_LIMITS: &str = "idle_session_timeout = 200ms\nidle_in_transaction_session_timeout = 1ms\nstatement_timeout = 1ms\nlock_timeout = 1ms\n\
@@ -76,11 +75,14 @@ async fn postgresql_conf_does_not_affect_managed_settings_or_agent_sessions() {
     assert_eq!(managed_values(&mut admin).await, before);
     let row = sqlx::raw_sql("SHOW hot_standby_feedback").fetch_one(&mut admin).await.expect("a setting");
     assert_eq!(row.get_unchecked::<String, _>(0), "off", "unmanaged settings apply");
-    let agent_pids = "SELECT array_agg(pid) FROM pg_stat_activity WHERE application_name = 'regent'";
-    let pids: Vec<i32> = sqlx::query_scalar(agent_pids).fetch_one(&mut admin).await.expect("sessions");
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    let left: Vec<i32> = sqlx::query_scalar(agent_pids).fetch_one(&mut admin).await.expect("sessions");
-    assert!(pids.iter().all(|pid| left.contains(pid)), "of the persistent sessions {pids:?}, {left:?} remain");
+    // Sessions for a single call, such as the checkpoint after the promotion, come and go meanwhile.
+    let idle = "SELECT count(*) FROM pg_stat_activity \
+         WHERE application_name = 'regent' AND state = 'idle' AND state_change < now() - interval '500 ms'";
+    until("the control and status sessions outlast idle_session_timeout", async || {
+        let count: i64 = sqlx::query_scalar(idle).fetch_one(&mut admin).await.expect("sessions");
+        if count >= 2 { Ok(()) } else { Err(format!("{count} idle sessions")) }
+    })
+    .await;
 
     // The account `legacy` has the password `oldpw` as an MD5 hash, as on old servers.
     let create = "DO $$ BEGIN \
