@@ -14,6 +14,7 @@ mod evaluation;
 mod events;
 mod forced;
 mod freeze;
+mod handover;
 mod housekeeping;
 mod mixed_versions;
 mod outage;

@@ -68,6 +68,7 @@ impl Coordinator {
     }
 
     pub(super) fn on_answer(&mut self, now: Clocks, from: MemberId, ballot: Ballot, answer: Option<Answer>) {
+        let is_handover = self.requested_successor().is_some();
         let Some(replacement) = self.replacement.as_mut().filter(|replacement| replacement.ballot == ballot) else { return };
         match answer {
             // The member may still have data that a restore has replaced. Its position then says nothing about the writes
@@ -87,7 +88,13 @@ impl Coordinator {
                 self.on_step_down(now, epoch, position)
             }
             Some(Answer::Refused { reason }) if from == replacement.former_primary && replacement.stage == Stage::Demoting => {
-                self.abort_switchover(now, &format!("{from} refused: {reason}"));
+                // A site whose primary has stopped must still be fenced, so that it is not promoted again.
+                if is_handover && replacement.stepped_down {
+                    let epoch = replacement.epoch;
+                    self.on_step_down(now, epoch, None);
+                } else {
+                    self.abort_switchover(now, &format!("{from} refused: {reason}"));
+                }
             }
             Some(Answer::Refused { reason }) => {
                 replacement.member_refusals.insert(from, reason);

@@ -121,12 +121,14 @@ impl Coordinator {
             if request.allow_data_loss {
                 return Some((PromotionReason::Forced, request.reason));
             }
-            if primary.phase != Phase::Serving {
+            let is_handover = request.to.is_some_and(MemberId::is_source);
+            // An earlier coordinator may have recorded the step-down of a handover.
+            let is_resumed = is_handover && matches!(primary.phase, Phase::Vacated { position: Some(_), .. });
+            if primary.phase != Phase::Serving && !is_resumed {
                 return None;
             }
             self.switchover_blocked.take_if(|(id, _)| *id != request.id);
             // A handover also fences a site that was declared lost, so nothing may block it. A planned one is checked beforehand.
-            let is_handover = request.to.is_some_and(MemberId::is_source);
             return match self.switchover_obstacle(now, request.to).filter(|_| !is_handover) {
                 None => Some((PromotionReason::Switchover, request.reason)),
                 Some(reason) => {

@@ -42,7 +42,9 @@ impl Coordinator {
         let known = candidate.missing_from(position).unwrap_or(0);
         let former = self.replacement.as_ref().and_then(|replacement| self.reports.get(&replacement.former_primary));
         let ended = former.filter(|last| last.report.position.is_none()).map_or(now, |last| last.at);
-        let unreported = ended.at_most_since(reported_at) + self.state.settings.renew_interval();
+        // Its writes ended with its lease, however long the cluster has waited for a promotion since.
+        let settings = &self.state.settings;
+        let unreported = ended.at_most_since(reported_at).min(settings.lease()) + settings.renew_interval();
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         let estimated = (self.write_rate * unreported.as_secs_f64()).ceil() as u64;
         Some(known.saturating_add(estimated))
@@ -71,6 +73,9 @@ impl Coordinator {
         forced: bool,
     ) {
         let Some(min_position) = min_position else { return };
+        if self.hand_over_without_primary(now, member, &min_position) {
+            return;
+        }
         self.end_phase("freeze", now);
         self.end_phase("choose", now);
         let Some(replacement) = self.replacement.as_ref() else { return };

@@ -13,7 +13,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::choice::enough_answers;
 use super::housekeeping::PROMOTE_RETRY;
 use super::replacement::{ORDER_RETRY, Stage};
 use super::{Coordinator, Output};
@@ -21,7 +20,7 @@ use crate::Reason;
 use crate::ids::{EngineKind, MemberId};
 use crate::message::{Ineligible, Report, ServerStatus};
 use crate::position::Position;
-use crate::state::{Command, HandedOver, Phase, Primary, PromotionReason, Switchover, SyncMode};
+use crate::state::{Phase, Primary, PromotionReason, Switchover};
 use crate::time::Clocks;
 
 /// If fencing the source takes longer than this, the cutover is rolled back.
@@ -29,7 +28,7 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(6);
 /// The fence timeout for PostgreSQL, where the other site's primary must shut down. It has already flushed its buffers by then.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(16);
 /// How long members have to reach the old primary's final position.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The source counts as down when no replica has received anything from it for this long.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a forced cutover waits for proof that the source is down. Probing an unreachable host takes seconds.
@@ -247,57 +246,6 @@ impl Coordinator {
                 if replacement.stepped_down { self.roll_back_cutover(now, &reason) } else { self.abort_switchover(now, &reason) }
             }
         }
-    }
-
-    /// Hands the writes over to another cluster once local replicas have the final position. Returns `false` if no handover is in
-    /// progress, in which case this is an ordinary change of primary.
-    pub(super) fn drive_handover(&mut self, now: Clocks) -> bool {
-        let Some(replacement) = self.replacement.as_ref().filter(|each| each.target == Some(MemberId::SOURCE)) else {
-            return false;
-        };
-        let successor = self.pending_switchover().map(|request| request.heir.clone()).filter(|successor| !successor.is_empty());
-        let (waited, timeout) = (now.at_least_since(replacement.freezing_since), self.deadline(CATCH_UP_TIMEOUT));
-        let in_time = replacement.stepped_down && waited < timeout;
-        let (Some(successor), Some(position), true) = (successor, replacement.final_position.clone(), in_time) else {
-            if let Some(replacement) = self.replacement.as_mut() {
-                replacement.target = None;
-            }
-            return false;
-        };
-        let (former, epoch, proposed) = (replacement.former_primary, replacement.epoch, replacement.step_down_proposed);
-        let is_vacated = self.state.primary.as_ref().is_some_and(|primary| matches!(primary.phase, Phase::Vacated { .. }));
-        let candidates = self.candidates(now, replacement);
-        let phases_ms = replacement.phases_ms.clone();
-        let caught_up = candidates.iter().filter(|(_, candidate)| candidate.unfit.is_none() && !candidate.forgot);
-        let holders: BTreeSet<MemberId> = caught_up.map(|(id, _)| *id).collect();
-        let is_replicated = match self.state.sync.mode {
-            SyncMode::Sync if self.state.sync.required_acks > 0 => enough_answers(&self.state, &holders),
-            SyncMode::Degraded => true,
-            // No commit has waited for a replica, and there may be none.
-            _ => !holders.is_empty() || waited > timeout / 2,
-        };
-        "the standby cluster takes over".clone_into(&mut self.status);
-        if !is_vacated && !proposed {
-            let reason = format!("the cluster {successor} takes over");
-            self.propose_with_retry(Command::Vacate { member: former, epoch, reason, position: Some(position.clone()) });
-            if let Some(replacement) = self.replacement.as_mut() {
-                replacement.step_down_proposed = true;
-            }
-        }
-        if is_replicated && is_vacated {
-            let at_ms = self.wall_ms;
-            self.log(format!("handing {epoch} over to the cluster {successor}, at {position}"));
-            let id = self.propose_with_retry(Command::HandOver {
-                epoch,
-                to: HandedOver { heir: successor, held: position },
-                at_ms,
-                phases_ms,
-            });
-            if let Some(replacement) = self.replacement.as_mut() {
-                replacement.stage = Stage::Promoting { id, member: MemberId::SOURCE };
-            }
-        }
-        true
     }
 
     /// Makes the source primary again. The new epoch voids any delayed order to fence it.

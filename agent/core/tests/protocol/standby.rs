@@ -1,6 +1,6 @@
 //! Standby clusters: no member may ever write before the source server has stopped writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use regent_core::coordinator::{Coordinator, Input, Output};
@@ -12,7 +12,7 @@ use regent_core::state::{
 };
 use regent_core::{EngineKind, Epoch, MemberId};
 
-use crate::support::{A, B, C, clock_at, member_info, position, promotion};
+use crate::support::{A, B, C, clock_at, member_info, position, promotion, set_sync_members};
 
 const SOURCE: MemberId = MemberId::SOURCE;
 
@@ -508,4 +508,90 @@ fn status_offers_a_cutover_only_while_a_member_can_be_promoted() {
     coordinator.step(clock_at(3), report_input(B, 9, false));
     coordinator.step(clock_at(4), Input::Tick { wall_ms: 0 });
     assert_eq!(coordinator.status(), "standby of the source server: regentctl cutover promotes this cluster");
+}
+
+/// Asks `state` for a handover, and returns the first command that changes its epoch, with its time. Each member has restarted
+/// with the given number of transactions. The primary, A, refuses its demotion, or does not answer if it is not listed. A new
+/// coordinator is elected after each commit if `elects`.
+fn fence_without_primary(mut state: ClusterState, members: &[(MemberId, u64)], elects: bool) -> (u64, Command) {
+    assert_eq!(state.apply(Command::RequestHandOver { epoch: Epoch(1), heir: "other".to_owned() }), Applied::Changed);
+    let held = |id| members.iter().find(|(member, _)| *member == id).map(|(_, count)| *count);
+    let mut coordinator = Coordinator::new(B, 1, Arc::new(state.clone()), clock_at(0));
+    for now in (0..60_000).step_by(100) {
+        let restarted = |&(id, count): &(MemberId, u64)| {
+            let vacated = Epoch((id == A).into());
+            renew_input(id, Report { role: Role::Detached, vacated, receiver: None, ..report(id, count, false) })
+        };
+        let mut inputs: VecDeque<Input> = members.iter().map(restarted).collect();
+        while let Some(input) = inputs.pop_front() {
+            let outputs = coordinator.step(clock_at(now), input);
+            for (from, order) in orders(&outputs) {
+                let answer = held(from).and_then(|count| match order {
+                    Order::Freeze { ballot, epoch, .. } => position_answer(ballot, epoch, count),
+                    _ => Some(Answer::Refused { reason: "is not the primary of e1".to_owned() }),
+                });
+                inputs.push_back(Input::Answered { from, ballot: order.ballot(), answer });
+            }
+            let Some((_, command)) = first_proposal(&outputs) else { continue };
+            assert_eq!(state.apply(command.clone()), Applied::Changed, "{command:?}");
+            if state.epoch > Epoch(1) {
+                return (now, command);
+            }
+            if elects {
+                coordinator = Coordinator::new(C, 2, Arc::new(state.clone()), clock_at(now));
+            }
+            inputs = [Input::State(Arc::new(state.clone()))].into();
+        }
+    }
+    panic!("still in the same epoch: {}", coordinator.status())
+}
+
+#[test]
+fn site_without_a_primary_is_fenced_without_a_promotion() {
+    let (all, replicas) = (&[(A, 9), (B, 7), (C, 8)][..], &[(B, 7), (C, 8)][..]);
+    let cases =
+        [(SyncMode::Sync, all, 8), (SyncMode::Sync, replicas, 8), (SyncMode::Degraded, all, 9), (SyncMode::Async, all, 9)];
+    for (mode, members, expected) in cases {
+        for (paused, elects) in [(true, false), (true, true), (false, false)] {
+            let mut state = crate::support::serving_cluster();
+            set_sync_members(&mut state, &[B, C]);
+            (state.sync.mode, state.paused) = (mode, paused);
+            let case = format!("{mode:?} {members:?}, paused: {paused}, election: {elects}");
+            let (_, command) = fence_without_primary(state, members, elects);
+            let Command::HandOver { to, .. } = command else { panic!("{case}: {command:?}") };
+            assert_eq!(to.held, position(expected), "{case}");
+        }
+    }
+}
+
+#[test]
+fn site_whose_primary_is_unreachable_hands_over_only_after_the_lease() {
+    let mut state = crate::support::serving_cluster();
+    set_sync_members(&mut state, &[B, C]);
+    assert_eq!(state.apply(Command::SetSettings { settings: Settings::with_lease(20_000) }), Applied::Changed);
+    let (at, command) = fence_without_primary(state, &[(B, 7), (C, 8)], false);
+    assert!(matches!(command, Command::HandOver { .. }) && at >= 20_000, "{at} ms: {command:?}");
+}
+
+#[test]
+fn estimated_loss_does_not_grow_while_the_operator_decides() {
+    let lost_after = |wait_ms: u64| {
+        let mut state = standby();
+        let mut coordinator = Coordinator::new(A, 1, Arc::new(state.clone()), clock_at(0));
+        coordinator.step(clock_at(0), report_input(SOURCE, 4, false));
+        coordinator.step(clock_at(1000), report_input(SOURCE, 9, false));
+        let now = clock_at(1000 + wait_ms);
+        coordinator.step(now, report_input(SOURCE, 0, true));
+        let request = Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: true, reason: String::new() };
+        assert_eq!(state.apply(request), Applied::Changed);
+        let mut outputs = coordinator.step(now, Input::State(Arc::new(state)));
+        let Some((_, Order::Freeze { ballot, epoch, .. })) = orders(&outputs).pop() else { panic!("{outputs:?}") };
+        for from in [A, B, C] {
+            outputs.extend(coordinator.step(now, Input::Answered { from, ballot, answer: position_answer(ballot, epoch, 9) }));
+        }
+        let Some((_, Command::Appoint(decision))) = first_proposal(&outputs) else { panic!("{outputs:?}") };
+        decision.lost
+    };
+    assert!(lost_after(60_000) > 0);
+    assert_eq!(lost_after(600_000), lost_after(60_000));
 }
