@@ -82,6 +82,13 @@ fn replica_with_incorrect_rows_is_not_chosen_as_upstream() {
 }
 
 #[test]
+fn member_with_more_writes_than_the_other_site_gets_an_upstream() {
+    let remote = ClusterView { sync: SyncView { required_acks: 1, ..SyncView::default() }, ..cluster_view([9, 7, 8]) };
+    assert_eq!(chosen_upstream(&remote, None, 9), None, "a replica is about to catch up");
+    assert_eq!(chosen_upstream(&remote, None, 10).as_deref(), Some("a3:3306"));
+}
+
+#[test]
 fn lost_replica_is_given_up_as_upstream() {
     let mut remote = ClusterView { sync: SyncView { required_acks: 1, ..SyncView::default() }, ..cluster_view([9, 8, 9]) };
     for (lost, next) in [(2, "a2:3306"), (1, "a1:3306")] {

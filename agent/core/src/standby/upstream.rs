@@ -16,7 +16,9 @@ pub fn choose_upstream(
     own_position: u64,
     is_verified: impl Fn(&str) -> bool,
 ) -> Option<String> {
-    let is_caught_up = |member: &&MemberView| member.position_amount.is_some_and(|amount| amount >= own_position);
+    // No replica can reach a position beyond its primary's. Such a member has diverged, which only following a server reveals.
+    let is_ahead = serving_primary(view).and_then(|primary| primary.position_amount).is_some_and(|amount| amount < own_position);
+    let is_caught_up = |member: &&MemberView| member.position_amount.is_some_and(|amount| is_ahead || amount >= own_position);
     // A stale replica would keep the standby behind, although its own replication looks healthy. So would a lost one, whose last
     // report says that it runs.
     let is_advancing = |member: &&MemberView| {

@@ -19,7 +19,8 @@ impl Executor {
             let refused = |reason| EngineError::new("find the source server", Fault::Refused, reason);
             let missing = "this member's configuration lacks `source`: copy that section from another member";
             let external = self.shared.external.as_ref().ok_or_else(|| refused(missing))?;
-            return split_address(&external.source().ok_or_else(|| refused("the other site has no writable primary yet"))?);
+            let unknown = "no server of the other site is known to be ready yet: run `regentctl list` there";
+            return split_address(&external.source().ok_or_else(|| refused(unknown))?);
         }
         let state = self.state.borrow();
         split_address(state.members.get(&member).map_or("", |info| &info.database_address))
