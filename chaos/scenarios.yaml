@@ -640,7 +640,7 @@ rows:
     seconds: 180
     run: regent-chaos second-site --engine $ENGINE --members 2 --witness --kills 1 --only change
   - name: site/loss
-    seconds: 180
+    seconds: 240
     run: regent-chaos second-site --engine $ENGINE --members 2 --witness --kills 1 --only loss
   - name: site/meeting
     seconds: 180

@@ -368,15 +368,23 @@ def test_standby_site():
     page.assert_all_executed()
 
     run("db1", "! regentctl cutover --lost --dry-run", "…[SourceStillUp]", poll=True)
-    run("db3", "systemctl stop regent-agent regent-archive regent-supervisor")
-    run("db1", "regentctl cutover --lost --dry-run", "would promote the most advanced replica (now …")
+    # db3 is lost while it is paused, with more writes than the other site has by its return.
+    for host in HOSTS[:2]:
+        run(host, "systemctl stop --no-block regent-agent regent-supervisor; systemctl kill -s KILL regent-agent regent-supervisor")
+    unreplicated = "".join(f"INSERT INTO orders VALUES ({row});" for row in range(100, 150))
+    run("db3", f"{client(password)} '{unreplicated}'")
+    run("db3", "regentctl pause; systemctl stop regent-agent regent-archive regent-supervisor")
+    for host in HOSTS[:2]:
+        run(host, "systemctl start regent-supervisor regent-agent")
+    run("db1", "regentctl cutover --lost --dry-run", "would promote the most advanced replica (now …", poll=True)
     run("db1", "regentctl cutover --lost --yes", poll=True)
     write(4, "db2", HOSTS[:2])
     run("db3", "systemctl start regent-supervisor regent-agent")
     run("db3", "regentctl list || true", "standby of the source server…", poll=True)
+    run("db3", "regentctl list || true", "…the other site never received…", poll=True)
     database = "-- -At app" if ENGINE == "postgres" else "-- -N app"
-    run("db3", f"regentctl sql --user regent --member m101 -c 'SELECT id FROM orders WHERE id = 3' {database}", "3", poll=True)
-    run("db3", "regentctl reclone m101 --force --yes", poll=True)
+    run("db3", f"regentctl sql --user regent --member m101 -c 'SELECT max(id) FROM orders' {database}", "149", poll=True)
+    run("db3", "regentctl reclone m101 --yes")
     write(5, "db3")
 
 

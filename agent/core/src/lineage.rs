@@ -54,7 +54,7 @@ impl Lineage {
     #[must_use]
     pub fn in_cluster(self, own: &ClusterState) -> Self {
         let served = own.history.iter().rfind(|entry| !entry.member.is_source() && entry.outcome != Outcome::GivenUp);
-        Self { served: served.map(|entry| entry.epoch).unwrap_or_default(), ..self }
+        Self { served: served.map(|entry| entry.epoch).or_else(|| last_handed_over(own)).unwrap_or_default(), ..self }
     }
 
     /// Whether this is at least as recent as `other`, or comes from another cluster.
@@ -89,8 +89,8 @@ impl Lineage {
 #[must_use]
 pub fn may_be_replaced(own: &ClusterState, lineage: Option<&Lineage>, remote: &[HistoryEntry]) -> bool {
     let served = || own.history.iter().filter(|entry| !entry.member.is_source() && entry.outcome == Outcome::Served);
-    let Some(last) = served().next_back() else { return true };
-    if lineage.is_some_and(|lineage| lineage.served >= last.epoch) {
+    let Some(last) = served().next_back().map(|entry| entry.epoch).or_else(|| last_handed_over(own)) else { return true };
+    if lineage.is_some_and(|lineage| lineage.served >= last) {
         return true;
     }
     let Some(cutover) = last_cutover(remote).filter(|cutover| cutover.reason != PromotionReason::Forced) else { return false };
@@ -101,6 +101,12 @@ pub fn may_be_replaced(own: &ClusterState, lineage: Option<&Lineage>, remote: &[
     let fenced = fenced.map_or(u64::MAX, |entry| entry.at_ms);
     let came_back = |since: u64| remote.iter().any(|entry| (since + 1..fenced).contains(&entry.at_ms));
     !served().any(|entry| entry.at_ms > cutover.at_ms && came_back(entry.at_ms))
+}
+
+/// The epoch that the last handover ended. Refused handovers can push that epoch's promotion out of the bounded history.
+fn last_handed_over(own: &ClusterState) -> Option<Epoch> {
+    let is_handover = |entry: &&HistoryEntry| entry.member.is_source() && entry.former.is_some_and(|former| !former.is_source());
+    own.history.iter().rfind(is_handover).map(|entry| Epoch(entry.epoch.0.saturating_sub(1)))
 }
 
 #[cfg(test)]
@@ -180,5 +186,14 @@ mod tests {
             may_be_replaced(&state(&sole_primary), Some(&discarded), &[cutover, promotion(7, 7, 40)]),
             "an operator chose to discard the writes"
         );
+    }
+
+    #[test]
+    fn writes_are_kept_if_their_promotion_has_left_the_history() {
+        let refused = HistoryEntry { outcome: Outcome::GivenUp, ..promotion(1, 1, 30) };
+        let own = ClusterState { history: [refused, promotion(0, 1, 31)].into(), ..ClusterState::default() };
+        let forced = [HistoryEntry { reason: PromotionReason::Forced, ..promotion(7, 0, 20) }];
+        assert!(!may_be_replaced(&own, None, &forced));
+        assert!(may_be_replaced(&own, Some(&Lineage::discarded().in_cluster(&own)), &forced));
     }
 }

@@ -9,6 +9,7 @@
 
 mod pitr;
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -52,7 +53,7 @@ pub struct Options {
 pub enum Stage {
     /// Planned cutover: the sites swap roles.
     Change,
-    /// The active site is lost, and returns.
+    /// The active site is lost, and returns. Then the other one is, while it is paused.
     Loss,
     /// Split brain: each site takes writes while the other is down.
     Meeting,
@@ -142,7 +143,8 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
         Some(Stage::Change) => swap_roles(second, first, writers, &log).await,
         Some(Stage::Loss) => {
             writers.stop().await?;
-            lose_site(second, first, &log).await
+            lose_site(second, first, &log).await?;
+            lose_paused_site(first, second, &log).await
         }
         Some(Stage::Meeting) => {
             writers.stop().await?;
@@ -201,6 +203,7 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
     ensure!(!refused.status.success(), "a reachable site was abandoned: {}", output_text(&refused));
     // Keep writing until some rows are older than the loss window, or the row check below could never fail.
     tokio::time::sleep(2 * LOSS_WINDOW).await;
+    let lost_primary = old.primary().await?;
     let unreplicated_since = Instant::now() - LOSS_WINDOW;
     for member in old.members() {
         old.stop_member(member.id)?;
@@ -209,14 +212,18 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
     retry_regentctl(new, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
     writers.wait_progress().await.context("at the first site")?;
     log(&format!("the site that served was lost, and the other one serves after {:.1} s", lost_at.elapsed().as_secs_f64()));
-    let clones = count_clones(old);
+    let repairs = repair_counts(old)?;
     start_all_members(old)?;
     let diverged = |member: &&MemberView| member.why_not.contains("regentctl reclone");
     let is_settled = |view: &ClusterView| {
         is_replicating_standby(view, old.database_members().count() - view.members.iter().filter(diverged).count())
     };
     let view = old.wait_until("each member of the lost site follows, or keeps its data", HEALTH_TIMEOUT, is_settled).await?;
-    ensure!(count_clones(old) == clones, "unreplicated writes were discarded without a command");
+    // If the site has failed over on its return, the successor holds every acknowledged write of the lost primary.
+    let has_failed_over = view.history.last().is_some_and(|handover| handover.former != Some(lost_primary));
+    for (member, count) in repair_counts(old)?.into_iter().filter(|(member, _)| !has_failed_over || *member != lost_primary) {
+        ensure!(count == repairs[&member], "unreplicated writes of {member} were discarded without a command");
+    }
     for member in view.members.iter().filter(diverged) {
         let reclone = regentctl(old, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
         ensure!(reclone.status.success(), "regentctl reclone {}: {}", member.id, output_text(&reclone));
@@ -233,6 +240,27 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
         ledger.acknowledged.len()
     ));
     wait_same_rows(new, old).await
+}
+
+/// How often each member has been recloned or rewound.
+fn repair_counts(cluster: &Cluster) -> Result<BTreeMap<MemberId, usize>> {
+    let count = |id: MemberId| {
+        let log = std::fs::read(cluster.log_file(&format!("{id}-agent")))?;
+        let log = String::from_utf8_lossy(&log);
+        Ok((id, log.matches("Replaced the data directory with the clone").count() + log.matches("Rewinding the data").count()))
+    };
+    cluster.database_members().map(|member| count(member.id)).collect()
+}
+
+/// A paused site returns without a primary. It must become the standby without promoting one.
+async fn lose_paused_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<()> {
+    retry_regentctl(old, "pause", &["pause"]).await?;
+    let epoch = old.view().await?.epoch;
+    lose_site(new, old, log).await?;
+    let history = old.view().await?.history;
+    let promoted = history.iter().find(|entry| entry.epoch > epoch && !entry.member.is_source());
+    ensure!(promoted.is_none(), "the lost site promoted a member: {promoted:?}");
+    Ok(())
 }
 
 /// Waits until every member of `standby` has the same rows as `active`.

@@ -42,9 +42,10 @@ impl Executor {
             self.check_lineage(site).await.map_err(as_refusal)?;
         }
         let (host, port) = self.address_of(primary)?;
-        // If this member may hold writes that the other site lacks, compare positions even if no leader has reported that site's
-        // position.
+        // If this member may hold writes that the other site lacks, ask that site for its position. Following it lifts their
+        // protection, and just after a handover the reported position can still be that of this site's former primary.
         let must_verify = site.is_some_and(|site| !site.may_replace(&self.state.borrow()));
+        let reported = reported.filter(|_| !must_verify);
         let compared = async {
             match reported {
                 None if !must_verify => self.repair_running_replica(&superseded).await.map(|()| None),
