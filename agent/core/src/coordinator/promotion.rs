@@ -33,13 +33,13 @@ impl Replacement {
 
 impl Coordinator {
     /// Estimates the data loss: the former primary's reported writes that `candidate` lacks, plus its probable writes since that
-    /// report. A final position needs no estimate.
+    /// report. A final position needs no estimate. `None` if that position is unknown, or on a diverged timeline.
     fn estimated_loss(&self, now: Clocks, candidate: &Position) -> Option<u64> {
         if let Some(last) = self.replacement.as_ref().and_then(|replacement| replacement.final_position.as_ref()) {
             return Some(candidate.missing_from(last).unwrap_or(0));
         }
         let (reported_at, position) = self.timed_primary_position()?;
-        let known = candidate.missing_from(position).unwrap_or(0);
+        let known = candidate.missing_from(position)?;
         let former = self.replacement.as_ref().and_then(|replacement| self.reports.get(&replacement.former_primary));
         let ended = former.filter(|last| last.report.position.is_none()).map_or(now, |last| last.at);
         // Its writes ended with its lease, however long the cluster has waited for a promotion since.

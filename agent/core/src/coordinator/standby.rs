@@ -202,7 +202,7 @@ impl Coordinator {
         self.fresh_report(now, MemberId::SOURCE).is_some_and(|report| report.server != ServerStatus::Stopped)
     }
 
-    /// Promotes the most advanced eligible member. The others can follow it, because each has a prefix of the source's history.
+    /// Promotes the eligible member that has most of the source's writes.
     fn choose_successor(&mut self, now: Clocks) {
         let Some(replacement) = self.replacement.as_ref() else { return };
         let waited = now.at_least_since(replacement.freezing_since);
@@ -211,10 +211,13 @@ impl Coordinator {
         let info = |id: &MemberId| self.state.members.get(id);
         let is_eligible = |id: &MemberId| info(id).is_some_and(|info| !info.tags.nofailover) && !self.state.retiring.contains(id);
         let priority = |id: &MemberId| info(id).map_or(0, |info| info.tags.priority);
+        // A diverged member's own writes add to its position, so first compare what each lacks of the source's.
+        let missing = |position: &Position| self.primary_position().and_then(|source| position.missing_from(source));
+        let progress = |position: &Position| (missing(position).map(Reverse), position.timeline(), position.amount());
         let successor = candidates
             .iter()
             .filter(|(id, candidate)| candidate.unfit.is_none() && is_eligible(id) && to.is_none_or(|to| to == **id))
-            .max_by_key(|(id, candidate)| (candidate.position.amount(), !candidate.outruns, priority(id), Reverse(**id)));
+            .max_by_key(|(id, candidate)| (progress(&candidate.position), !candidate.outruns, priority(id), Reverse(**id)));
         // Only a forced cutover can pass over a member with more data. Otherwise each candidate has the final position.
         let awaits_others = self.awaits_answers(now) && ((forced && to.is_none()) || successor.is_none() || waited < ORDER_RETRY);
         // A forced cutover without a named target waits for a more advanced member that is still applying transactions. After a
@@ -222,7 +225,7 @@ impl Coordinator {
         let applier_is_ahead = |position: &Position| {
             let mut appliers =
                 candidates.iter().filter(|(id, candidate)| is_eligible(id) && candidate.unfit == Some(Ineligible::Applies));
-            forced && to.is_none() && appliers.any(|(_, candidate)| candidate.position.amount() > position.amount())
+            forced && to.is_none() && appliers.any(|(_, candidate)| progress(&candidate.position) > progress(position))
         };
         match successor.map(|(id, candidate)| (*id, candidate.position.clone())) {
             Some(_) if awaits_others => {}

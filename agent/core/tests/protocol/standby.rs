@@ -10,7 +10,7 @@ use regent_core::state::{
     Applied, ClusterIdentity, ClusterState, Command, HandedOver, MemberInfo, Phase, PromotionDecision, PromotionReason,
     Rejection, SyncMode, Tags,
 };
-use regent_core::{EngineKind, Epoch, MemberId};
+use regent_core::{EngineKind, Epoch, MemberId, Position};
 
 use crate::support::{A, B, C, clock_at, member_info, position, promotion, set_sync_members};
 
@@ -594,4 +594,20 @@ fn estimated_loss_does_not_grow_while_the_operator_decides() {
     };
     assert!(lost_after(60_000) > 0);
     assert_eq!(lost_after(600_000), lost_after(60_000));
+}
+
+#[test]
+fn forced_cutover_prefers_a_member_that_replicated_to_a_diverged_one() {
+    let (mut coordinator, _, outputs) = force_cutover(standby(), Some(ServerStatus::Stopped), None);
+    let Some((_, Order::Freeze { ballot, epoch, .. })) = orders(&outputs).pop() else { panic!("{outputs:?}") };
+    let Position::Mysql(mut diverged) = position(2) else { unreachable!() };
+    diverged.insert("00000002-0000-4000-8000-000000000000", 1, 100);
+    let mut outputs = Vec::new();
+    for (from, position) in [(A, Position::Mysql(diverged)), (B, position(7)), (C, position(8))] {
+        let frozen = FrozenAnswer { epoch, position, ..crate::support::frozen_answer(ballot) };
+        let answer = Some(Answer::Frozen(Box::new(frozen)));
+        outputs.extend(coordinator.step(clock_at(5), Input::Answered { from, ballot, answer }));
+    }
+    let Some((_, Command::Appoint(decision))) = first_proposal(&outputs) else { panic!("{outputs:?}") };
+    assert_eq!(decision.member, C);
 }

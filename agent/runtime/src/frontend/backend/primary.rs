@@ -248,11 +248,15 @@ impl AgentBackend {
 /// Only a forecast, because the leader chooses after it has stopped the replicas' receivers.
 fn describe_successor(view: &ClusterView, to: Option<MemberId>) -> String {
     let replicas = || view.members.iter().filter(|member| Some(member.id) != view.primary && !member.id.is_source());
-    let furthest = replicas().filter_map(|member| member.position_amount).max();
-    let best = replicas().filter(|member| furthest.is_some() && member.position_amount == furthest);
+    // A standby's member that does not replicate may have diverged, and then lacks the source's writes whatever its position.
+    let is_standby = view.primary.is_some_and(MemberId::is_source);
+    let progress =
+        |member: &MemberView| member.position_amount.map(|amount| (is_standby && member.role == Role::Replica, amount));
+    let furthest = replicas().filter_map(progress).max();
+    let best = replicas().filter(|member| furthest.is_some() && progress(member) == furthest);
     let best = best.map(|member| member.name.as_str()).collect::<Vec<_>>().join(" or ");
     match replicas().find(|member| Some(member.id) == to) {
-        Some(named) if named.position_amount < furthest => format!("{} and discard the later writes of {best}", named.name),
+        Some(named) if progress(named) < furthest => format!("{} and discard the later writes of {best}", named.name),
         Some(named) => named.name.clone(),
         None if best.is_empty() => "the most advanced replica".to_owned(),
         None => format!("the most advanced replica (now {best})"),
