@@ -334,6 +334,12 @@ def create_site_login():
         run("db1", "regentctl sql --user regent -c 'GRANT USAGE ON *.* TO site WITH GRANT OPTION'")
 
 
+def kill(*hosts):
+    units = "regent-agent regent-supervisor"
+    for host in hosts:
+        run(host, f"systemctl stop --no-block {units}; systemctl kill -s KILL {units}")
+
+
 def test_standby_site():
     """db1 and db2 are the active site, and db3 is the standby."""
     run("db2", f"{JOIN} {SERVICE} --token {as_json('db1', INIT)['token']}")
@@ -359,7 +365,7 @@ def test_standby_site():
     page.paste("Start the standby")
     write(1, "db3")
     # The standby replicates from db2.
-    run("db2", "systemctl stop --no-block regent-agent regent-supervisor; systemctl kill -s KILL regent-agent regent-supervisor")
+    kill("db2")
     write(2, "db1", ["db3"])
     run("db2", "systemctl start regent-supervisor regent-agent")
     run("db3", "regentctl cutover --dry-run", poll=True)
@@ -369,8 +375,7 @@ def test_standby_site():
 
     run("db1", "! regentctl cutover --lost --dry-run", "…[SourceStillUp]", poll=True)
     # db3 is lost while it is paused, with more writes than the other site has by its return.
-    for host in HOSTS[:2]:
-        run(host, "systemctl stop --no-block regent-agent regent-supervisor; systemctl kill -s KILL regent-agent regent-supervisor")
+    kill(*HOSTS[:2])
     unreplicated = "".join(f"INSERT INTO orders VALUES ({row});" for row in range(100, 150))
     run("db3", f"{client(password)} '{unreplicated}'")
     run("db3", "regentctl pause; systemctl stop regent-agent regent-archive regent-supervisor")
@@ -386,6 +391,12 @@ def test_standby_site():
     run("db3", f"regentctl sql --user regent --member m101 -c 'SELECT max(id) FROM orders' {database}", "149", poll=True)
     run("db3", "regentctl reclone m101 --yes")
     write(5, "db3")
+
+    # Only db1 returns. It is the only voter, and its Raft leader never hears from a peer.
+    kill(*HOSTS[:2])
+    run("db3", "regentctl cutover --lost --yes", poll=True)
+    run("db1", "systemctl start regent-supervisor regent-agent")
+    run("db1", "regentctl list || true", "standby of the source server…", poll=True)
 
 
 def start_backups():

@@ -43,6 +43,8 @@ pub use crate::compat::external_site::*;
 use crate::config::SiteConfig;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// An agent waits up to 1.5 s for the reports of its peers before it sends the cluster's status.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How long the other site may take to commit a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Replaces `CHANGE_TIMEOUT` when a PostgreSQL site is demoted, because its primary must shut down.
@@ -140,14 +142,15 @@ impl Site {
             let result = async {
                 // Ask each agent whether it is the Raft leader. Comparing addresses would fail, because the other site may know
                 // its agents by other addresses than the ones configured here.
-                let health: Value = self.send(api, Request::get("/patroni")).await?.json()?;
-                let reply = self.read_status(api, "/cluster").await?;
+                let no_answer = |_| anyhow!("no answer");
+                let health = timeout(REPLY_TIMEOUT, self.send(api, Request::get("/patroni"))).await.map_err(no_answer)?;
+                let health: Value = health?.json()?;
+                let reply = timeout(STATUS_TIMEOUT, self.read_status(api, "/cluster")).await.map_err(no_answer)??;
                 let remote_ms = reply.date.and_then(|date| u64::try_from(date.as_millisecond()).ok());
                 let clock_offset_ms = remote_ms.map_or(0, |remote_ms| standby::clock_offset_ms(remote_ms, clock::wall_ms()));
                 anyhow::Ok((health["regent"]["leader"] == true, reply.json::<ClusterView>()?, clock_offset_ms))
             };
-            let result = timeout(REPLY_TIMEOUT, result).await.map_err(|_| anyhow!("no answer"));
-            result.flatten().with_context(|| api.clone())
+            result.await.with_context(|| api.clone())
         });
         let (mut best, mut failures): (Option<(bool, ClusterView, i64)>, _) = (None, Vec::new());
         for outcome in futures_util::future::join_all(requests).await {

@@ -19,7 +19,7 @@ use regent_core::settings::{Acknowledge, Durability};
 use regent_core::state::{Applied, Command};
 use regent_core::switchover::Options;
 use regent_core::view::{ClusterView, MemberView, SiteView};
-use regent_core::{MemberId, Settings};
+use regent_core::{MemberId, Reason, Settings};
 use regent_engine::traits::DatabaseEngine;
 use regent_node::clock;
 use regent_node::config::Config;
@@ -94,9 +94,10 @@ fn merge_local(mut view: ClusterView, local: &ClusterView, me: MemberId) -> Clus
     view
 }
 
-/// Whether the leader has a report from any other member. A new leader has none.
+/// Whether the leader has a report from any other member, or has given up waiting for one. A new leader has none.
 fn has_peer_reports(view: &ClusterView, leader: MemberId) -> bool {
-    view.members.iter().any(|member| member.id != leader && member.age_ms.is_some())
+    let is_known = |member: &MemberView| member.age_ms.is_some() || member.problems().has(Reason::MemberUnreachable);
+    view.members.iter().any(|member| member.id != leader && is_known(member))
 }
 
 impl AgentBackend {

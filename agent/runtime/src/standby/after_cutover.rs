@@ -20,7 +20,14 @@ impl Standby {
 
     /// Polls the other site, and resolves any conflict over which site accepts writes. Returns the warning to show.
     async fn check_other_site(&self, state: &ClusterState, site: &Site) -> Option<String> {
-        site.poll().await.ok()?;
+        if let Err(error) = site.poll().await {
+            let is_back = state.is_source_lost() && site.is_reachable().await;
+            return is_back.then(|| {
+                Reason::SiteSplitBrain.tag(format!(
+                    "split brain: the lost site is back, cannot be fenced and may accept writes: stop that site ({error:#})"
+                ))
+            });
+        }
         let other = site.observed(self.site().and_then(|(external, _)| external.lineage()));
         let address = Site::primary_in(&other.view).unwrap_or_default();
         match other.verdict(state, self.started_ms, wall_ms()) {
