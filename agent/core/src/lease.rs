@@ -91,6 +91,10 @@ impl Holder {
         self.current_lease = Some((epoch, deadline));
     }
 
+    pub(crate) fn last_request(&self) -> u64 {
+        self.last_request
+    }
+
     /// Makes all later request numbers greater than `number`. A restarted agent must not reuse its earlier request numbers.
     pub fn start_above(&mut self, number: u64) {
         self.last_request = self.last_request.max(number);

@@ -164,6 +164,8 @@ pub struct Member {
     pub(crate) last_reply: Option<Clocks>,
     /// The primary's position in the leader's last reply, and when that arrived.
     pub(crate) primary_position: Option<(Clocks, Position)>,
+    /// The last request before the current epoch. Replies up to it may have the former primary's position.
+    last_request_of_former_epoch: Option<u64>,
     pub(crate) sync: sync::SyncDriver,
     pub(crate) start_limiter: StartLimiter,
     /// The primary's server is about to exit.
@@ -286,6 +288,7 @@ impl Member {
             last_renew: None,
             last_reply: None,
             primary_position: None,
+            last_request_of_former_epoch: None,
             sync: sync::SyncDriver::default(),
             start_limiter: StartLimiter::default(),
             dying: false,

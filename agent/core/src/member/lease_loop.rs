@@ -65,8 +65,10 @@ impl Member {
                 self.sync.set_peers(now, peers, &self.state.settings);
                 self.watch_backlog(now);
             }
-            RenewReply::Noted { quorum_age_ms, primary_holds, service_pending, successor_soon, writable_ago_ms, .. } => {
-                self.primary_position = primary_holds.map(|position| (now, position));
+            RenewReply::Noted { request, quorum_age_ms, primary_holds, service_pending, successor_soon, writable_ago_ms } => {
+                if self.last_request_of_former_epoch < Some(request) {
+                    self.primary_position = primary_holds.map(|position| (now, position));
+                }
                 self.on_last_writable(now, writable_ago_ms);
                 self.count_primary_silence(now, quorum_age_ms);
                 if service_pending {

@@ -24,6 +24,7 @@ impl Member {
         }
         if state.epoch > self.state.epoch {
             self.primary_position = None;
+            self.last_request_of_former_epoch = self.state.primary.as_ref().map(|_| self.lease.last_request());
         }
         self.state = state;
         self.clear_recovered_loss();

@@ -21,6 +21,8 @@ impl Member {
         // An idle server is polled less often. Do not count the longer poll interval as time without messages from the primary.
         let poll_slack = u64::try_from(self.poll_interval(now).saturating_sub(crate::pace::STATUS_POLL).as_millis()).unwrap_or(0);
         let running = matches!(self.server, Server::Up(_));
+        // An order can name a new epoch before Raft does. The leader would then take this position for the new primary's.
+        let primary_position = self.primary_position.as_ref().filter(|_| self.record.newest <= self.state.epoch);
         Report {
             server: self.server_status(now),
             role: self.role(),
@@ -29,7 +31,7 @@ impl Member {
             vacated_reason: self.record.vacated_reason.clone(),
             frozen: self.record.frozen,
             position: facts.filter(|_| running).map(|facts| facts.position.clone()),
-            primary_held: self.primary_position.as_ref().map(|(_, position)| position.clone()),
+            primary_held: primary_position.map(|(_, position)| position.clone()),
             receiver: facts.filter(|_| running).and_then(|facts| facts.receiver).map(|receiver| crate::message::Receiver {
                 silent_ms: receiver.silent_ms.saturating_add(age.saturating_sub(poll_slack)),
                 // A server that no longer answers polls may have stopped receiving, so trust only a recent status.

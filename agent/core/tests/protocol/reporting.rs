@@ -37,6 +37,33 @@ fn replica_trusts_the_reported_primary_position_for_one_lease() {
 }
 
 #[test]
+fn former_primary_position_is_not_reported_for_a_new_epoch() {
+    let noted = |request| {
+        let primary_holds = Some(position(9));
+        let (quorum_age_ms, writable_ago_ms) = (None, None);
+        let reply = RenewReply::Noted {
+            request,
+            quorum_age_ms,
+            primary_holds,
+            service_pending: false,
+            successor_soon: false,
+            writable_ago_ms,
+        };
+        member::Input::Renewed(reply)
+    };
+    let mut state = serving_cluster();
+    let mut b = Harness::start(Record::default(), &state);
+    b.step(noted(1));
+    assert_eq!(b.member.report(clock_at(b.now)).primary_held, Some(position(9)));
+    b.order(crate::support::follow(crate::support::ballot(5, 1), Epoch(2), C));
+    assert_eq!(b.member.report(clock_at(b.now)).primary_held, None, "an order has announced the epoch");
+    state.apply(regent_core::state::Command::Appoint(crate::support::promotion(&state, C, 9, &[B])));
+    b.step(member::Input::State(Arc::new(state)));
+    b.step(noted(1));
+    assert_eq!(b.member.report(clock_at(b.now)).primary_held, None, "the reply is from before the epoch");
+}
+
+#[test]
 fn server_made_writable_without_a_lease_is_reported() {
     let mut b = Harness::start(Record::default(), &serving_cluster());
     assert!(!b.member.reports_writable());
