@@ -14,11 +14,14 @@
 mod tests;
 mod trust;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use regent_certs::SignedBy;
 use regent_client::{Connection, Method, Reply, Request};
 use regent_core::lineage::Lineage;
@@ -35,7 +38,7 @@ use rustls::{ClientConfig, RootCertStore};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use trust::SiteTrust;
 
 use crate::clock;
@@ -104,6 +107,10 @@ impl ObservedState {
     }
 }
 
+fn is_better(new: &OtherSite, best: &OtherSite) -> bool {
+    new.view.is_newer(&best.view) || (new.is_from_leader && !best.is_from_leader && !best.view.is_newer(&new.view))
+}
+
 impl SiteUpstream {
     pub fn lineage(&self) -> Option<Lineage> {
         self.lineage.clone()
@@ -133,41 +140,51 @@ impl Site {
         })
     }
 
-    /// Fetches the other site's newest status, preferring that of its Raft leader.
+    /// Fetches the other site's newest status, preferring that of its Raft leader. Records nothing.
     ///
     /// # Errors
     /// No agent replies. Lists each failure.
-    pub async fn poll(&self) -> anyhow::Result<ClusterView> {
-        let requests = self.api_addresses.iter().map(|api| async move {
-            let result = async {
-                // Ask each agent whether it is the Raft leader. Comparing addresses would fail, because the other site may know
-                // its agents by other addresses than the ones configured here.
-                let no_answer = |_| anyhow!("no answer");
-                let health = timeout(REPLY_TIMEOUT, self.send(api, Request::get("/patroni"))).await.map_err(no_answer)?;
-                let health: Value = health?.json()?;
-                let reply = timeout(STATUS_TIMEOUT, self.read_status(api, "/cluster")).await.map_err(no_answer)??;
-                let remote_ms = reply.date.and_then(|date| u64::try_from(date.as_millisecond()).ok());
-                let clock_offset_ms = remote_ms.map_or(0, |remote_ms| standby::clock_offset_ms(remote_ms, clock::wall_ms()));
-                anyhow::Ok((health["regent"]["leader"] == true, reply.json::<ClusterView>()?, clock_offset_ms))
-            };
-            result.await.with_context(|| api.clone())
-        });
-        let (mut best, mut failures): (Option<(bool, ClusterView, i64)>, _) = (None, Vec::new());
-        for outcome in futures_util::future::join_all(requests).await {
-            match outcome {
-                Ok((is_leader, view, offset)) => {
-                    let beats = |(best_is_leader, best, _): &(bool, ClusterView, i64)| {
-                        view.is_newer(best) || (is_leader && !best_is_leader && !best.is_newer(&view))
-                    };
-                    if best.as_ref().is_none_or(beats) {
-                        best = Some((is_leader, view, offset));
-                    }
-                }
-                Err(error) => failures.push(format!("{error:#}")),
+    pub async fn fetch(&self) -> anyhow::Result<OtherSite> {
+        let deadline = Instant::now() + REPLY_TIMEOUT;
+        let requests =
+            self.api_addresses.iter().map(|api| async move { self.fetch_from(api).await.with_context(|| api.clone()) });
+        let mut requests: FuturesUnordered<_> = requests.collect();
+        let (mut best, mut failures): (Option<OtherSite>, _) = (None, BTreeSet::new());
+        loop {
+            // Once the leader has answered, a slow agent is not worth a stale report on the source.
+            let has_leader = best.as_ref().is_some_and(|best| best.is_from_leader);
+            let next =
+                if has_leader { timeout_at(deadline, requests.next()).await.ok().flatten() } else { requests.next().await };
+            match next {
+                Some(Ok(new)) if best.as_ref().is_none_or(|best| is_better(&new, best)) => best = Some(new),
+                Some(Ok(_)) => {}
+                Some(Err(error)) => drop(failures.insert(format!("{error:#}"))),
+                None => break,
             }
         }
-        let (from_leader, view, offset) =
-            best.ok_or_else(|| anyhow!("no agent of the other site answers: {}", failures.join("; ")))?;
+        best.ok_or_else(|| anyhow!("no agent of the other site answers: {}", Vec::from_iter(failures).join("; ")))
+    }
+
+    async fn fetch_from(&self, api: &str) -> anyhow::Result<OtherSite> {
+        // Ask each agent whether it is the Raft leader. Comparing addresses would fail, because the other site may know its agents
+        // by other addresses than the ones configured here.
+        let no_answer = |_| anyhow!("no answer");
+        let health = timeout(REPLY_TIMEOUT, self.send(api, Request::get("/patroni"))).await.map_err(no_answer)?;
+        let health: Value = health?.json()?;
+        let reply = timeout(STATUS_TIMEOUT, self.read_status(api, "/cluster")).await.map_err(no_answer)??;
+        let remote_ms = reply.date.and_then(|date| u64::try_from(date.as_millisecond()).ok());
+        let clock_offset_ms = remote_ms.map_or(0, |remote_ms| standby::clock_offset_ms(remote_ms, clock::wall_ms()));
+        Ok(OtherSite {
+            view: reply.json()?,
+            is_from_leader: health["regent"]["leader"] == true,
+            clock_offset_ms,
+            replicated: None,
+        })
+    }
+
+    /// Like [`Self::fetch`], and records the status.
+    pub async fn poll(&self) -> anyhow::Result<ClusterView> {
+        let OtherSite { view, is_from_leader: from_leader, clock_offset_ms: offset, .. } = self.fetch().await?;
         let mut state = self.write();
         (state.view, state.from_leader, state.clock_offset_ms) = (Some(view.clone()), from_leader, offset);
         state.record_reply(clock::now());
