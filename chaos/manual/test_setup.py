@@ -395,7 +395,12 @@ def test_standby_site():
     # Only db1 returns. It is the only voter, and its Raft leader never hears from a peer.
     kill(*HOSTS[:2])
     run("db3", "regentctl cutover --lost --yes", poll=True)
+    # The survivor cannot fence it yet, so it waits without a primary.
+    run("db3", "cd /etc/regent; cp other.token right.token; echo wrong > other.token")
     run("db1", "systemctl start regent-supervisor regent-agent")
+    run("db1", "regentctl list || true", "…so no member is promoted…[SiteSuperseded]…", poll=True)
+    run("db1", f"! {client(password, PORT)} 'INSERT INTO orders VALUES (6)'")
+    run("db3", "cd /etc/regent; cat right.token > other.token")
     run("db1", "regentctl list || true", "standby of the source server…", poll=True)
 
 

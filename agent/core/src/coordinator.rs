@@ -17,6 +17,7 @@ mod freeze;
 mod handover;
 mod housekeeping;
 mod mixed_versions;
+mod other_site;
 mod outage;
 mod patience;
 mod promotion;
@@ -38,6 +39,7 @@ use std::time::Duration;
 pub(crate) use choice::enough_answers;
 pub use choice::{Candidate, Verdict, choose};
 pub use events::{Input, Output};
+pub use other_site::SiteCheck;
 pub(crate) use replacement::Replacement;
 pub use reports::LastReport;
 pub(crate) use silence::SERVER_ALIVE_MARGIN;
@@ -72,6 +74,9 @@ pub struct Coordinator {
     pub(crate) lease_renewed_at: Option<(Epoch, Clocks)>,
     signs_of_life: silence::SignsOfLife,
     network: patience::Network,
+    other_site: SiteCheck,
+    /// The epoch in which this coordinator has asked for a handover to the other site.
+    handover_requested_in: Option<Epoch>,
     /// The agent run and the request number of each member's newest report.
     newest_requests: BTreeMap<MemberId, (u64, u64)>,
     /// Why this coordinator grants no lease and decides nothing.
@@ -131,6 +136,8 @@ impl Coordinator {
             lease_renewed_at: None,
             signs_of_life: silence::SignsOfLife::default(),
             network: patience::Network::default(),
+            other_site: SiteCheck::default(),
+            handover_requested_in: None,
             newest_requests: BTreeMap::new(),
             hold_reason: None,
             write_rate: 0.0,

@@ -93,7 +93,7 @@ reasons! {
     PasswordRotationPending: "A rotation of Regent's own passwords has not finished.",
         "Copy the password files to every member.";
     SiteSuperseded: "The other site was promoted after this one.",
-        "Wait for it to fence this site, or stop this site.";
+        "Wait for it to fence this site, or stop either site.";
     SiteForeign: "Another cluster answers at the address of the other site.",
         "Correct `source.site`.";
     SiteSteppedDown: "The other site had a primary while this one was down, so this one stops taking writes.",

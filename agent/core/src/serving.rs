@@ -44,6 +44,9 @@ pub enum WriteBlocker {
     Other,
 }
 
+/// These explain an outage better than the state of the former primary.
+const PROMOTION_BLOCKERS: [Reason; 3] = [Reason::FencingFailed, Reason::TakeoverUnsafe, Reason::SiteSuperseded];
+
 type CheckResult = Result<(), (Reason, String)>;
 
 impl Serving {
@@ -53,9 +56,7 @@ impl Serving {
         let (reason, message) = match check_cluster(view) {
             // Writes succeed even without a Raft leader, because a lease outlasts an election.
             Ok(()) => return Self { ok: true, ..Self::default() },
-            Err(_) if let Some(reason) = view.problems().find(&[Reason::FencingFailed, Reason::TakeoverUnsafe]) => {
-                (reason, view.status.clone())
-            }
+            Err(_) if let Some(reason) = view.problems().find(&PROMOTION_BLOCKERS) => (reason, view.status.clone()),
             Err(_) if view.leader.is_none() && view.primary.is_some() => {
                 (Reason::QuorumLost, "quorum is lost: no majority of the agents is connected".to_owned())
             }

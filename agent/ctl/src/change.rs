@@ -406,11 +406,7 @@ fn outcome_reason<'a>(entry: &'a HistoryEntry, view: &'a ClusterView) -> &'a str
 }
 
 fn summary(action: &str, view: &ClusterView, entry: &HistoryEntry) -> String {
-    let lost = if entry.lost == 0 {
-        String::new()
-    } else {
-        format!("\nlost about {}", crate::tables::format_log_amount(entry.lost, view))
-    };
+    let lost = if entry.lost == 0 { String::new() } else { format!("\nlost about {}", crate::tables::loss(entry, view)) };
     // After a forced failover, show what is known about the data loss.
     let details = if entry.reason == PromotionReason::Forced { format!("\n{}", entry.why) } else { String::new() };
     format!(

@@ -87,7 +87,8 @@ pub(crate) fn not_serving(serving: &Serving) -> String {
     // A server takes writes without its agent until the lease ends.
     let state =
         if serving.cause() == Some(Reason::MemberUnreachable) { "no writable primary is known" } else { "no writable primary" };
-    format!("{state}: {} [{}]", serving.message, serving.reason)
+    let code = format!(" [{}]", serving.reason);
+    format!("{state}: {}{code}", serving.message.replace(&code, ""))
 }
 
 /// Promotions and aborted switchovers, oldest first.
@@ -112,7 +113,7 @@ pub(crate) fn history(view: &ClusterView) -> String {
     format!("{table}\n")
 }
 
-fn loss(entry: &HistoryEntry, view: &ClusterView) -> String {
+pub(crate) fn loss(entry: &HistoryEntry, view: &ClusterView) -> String {
     match (entry.lost, entry.has_uncounted_loss()) {
         (0, false) => "0".to_owned(),
         (0, true) => "unknown".to_owned(),

@@ -64,6 +64,7 @@ pub(crate) struct Runtime {
     coordinator: Option<(u64, Coordinator)>,
     engine: Option<Arc<dyn DatabaseEngine>>,
     standby: Option<Arc<standby::Standby>>,
+    other_site: watch::Receiver<coordinator::SiteCheck>,
     state: watch::Receiver<regent_consensus::AppliedState>,
     state_tx: watch::Sender<Arc<regent_core::ClusterState>>,
     leadership: watch::Receiver<regent_consensus::Leadership>,
@@ -207,6 +208,7 @@ impl Runtime {
         let term = *term;
         let consensus = self.shared.consensus();
         coordinator.observe_network(consensus.connected_members(), consensus.is_slow());
+        coordinator.observe_other_site(self.other_site.borrow().clone());
         let before = coordinator.pending_epoch();
         let outputs = coordinator.step(clock::now(), input);
         let span = self.span.for_epoch(coordinator.pending_epoch().or(before));

@@ -18,6 +18,7 @@ mod cutover;
 pub(crate) mod logical;
 mod permit;
 mod report;
+pub(crate) mod site_check;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use regent_core::message::Role;
 use regent_core::view::{ClusterView, MemberView};
-use regent_core::{EngineKind, MemberId};
+use regent_core::{EngineKind, Epoch, MemberId};
 use serde_json::json;
 
 use super::ledger::ROW_COUNTS_QUERY;
@@ -144,7 +144,8 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
         Some(Stage::Loss) => {
             writers.stop().await?;
             lose_site(second, first, &log).await?;
-            lose_paused_site(first, second, &log).await
+            retry_regentctl(second, "pause", &["pause"]).await?;
+            lose_site(first, second, &log).await
         }
         Some(Stage::Meeting) => {
             writers.stop().await?;
@@ -203,7 +204,7 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
     ensure!(!refused.status.success(), "a reachable site was abandoned: {}", output_text(&refused));
     // Keep writing until some rows are older than the loss window, or the row check below could never fail.
     tokio::time::sleep(2 * LOSS_WINDOW).await;
-    let lost_primary = old.primary().await?;
+    let epoch = old.view().await?.epoch;
     let unreplicated_since = Instant::now() - LOSS_WINDOW;
     for member in old.members() {
         old.stop_member(member.id)?;
@@ -219,11 +220,8 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
         is_replicating_standby(view, old.database_members().count() - view.members.iter().filter(diverged).count())
     };
     let view = old.wait_until("each member of the lost site follows, or keeps its data", HEALTH_TIMEOUT, is_settled).await?;
-    // If the site has failed over on its return, the successor holds every acknowledged write of the lost primary.
-    let has_failed_over = view.history.last().is_some_and(|handover| handover.former != Some(lost_primary));
-    for (member, count) in repair_counts(old)?.into_iter().filter(|(member, _)| !has_failed_over || *member != lost_primary) {
-        ensure!(count == repairs[&member], "unreplicated writes of {member} were discarded without a command");
-    }
+    check_no_promotion_since(&view, epoch)?;
+    ensure!(repair_counts(old)? == repairs, "unreplicated writes were discarded without a command");
     for member in view.members.iter().filter(diverged) {
         let reclone = regentctl(old, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
         ensure!(reclone.status.success(), "regentctl reclone {}: {}", member.id, output_text(&reclone));
@@ -252,14 +250,10 @@ fn repair_counts(cluster: &Cluster) -> Result<BTreeMap<MemberId, usize>> {
     cluster.database_members().map(|member| count(member.id)).collect()
 }
 
-/// A paused site returns without a primary. It must become the standby without promoting one.
-async fn lose_paused_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<()> {
-    retry_regentctl(old, "pause", &["pause"]).await?;
-    let epoch = old.view().await?.epoch;
-    lose_site(new, old, log).await?;
-    let history = old.view().await?.history;
-    let promoted = history.iter().find(|entry| entry.epoch > epoch && !entry.member.is_source());
-    ensure!(promoted.is_none(), "the lost site promoted a member: {promoted:?}");
+/// A site that returns while the other one serves must become the standby without accepting a write.
+fn check_no_promotion_since(view: &ClusterView, epoch: Epoch) -> Result<()> {
+    let promoted = view.history.iter().find(|entry| entry.epoch > epoch && !entry.member.is_source());
+    ensure!(promoted.is_none(), "the returning site promoted a member: {promoted:?}");
     Ok(())
 }
 
@@ -284,6 +278,7 @@ async fn check_split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&s
     stop(active)?;
     retry_regentctl(standby, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
     insert_row(standby, 1001).await?;
+    let epoch = standby.view().await?.epoch;
     stop(standby)?;
     start_all_members(active)?;
     active.wait_healthy(HEALTH_TIMEOUT).await.context("the abandoned site, in isolation")?;
@@ -294,7 +289,9 @@ async fn check_split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&s
         let diverged = view.members.iter().filter(|member| member.why_not.contains("regentctl reclone")).count();
         view.primary.is_some_and(MemberId::is_source) && diverged >= standby.database_members().count()
     };
-    standby.wait_until("the last site to return blocks writes and keeps its data", HEALTH_TIMEOUT, all_diverged).await?;
+    let view =
+        standby.wait_until("the last site to return blocks writes and keeps its data", HEALTH_TIMEOUT, all_diverged).await?;
+    check_no_promotion_since(&view, epoch)?;
     ensure!(count_clones(standby) == clones, "the users' writes on that site were discarded");
     log("split brain: the last site to return blocks writes and keeps its data");
     for member in standby.database_members() {

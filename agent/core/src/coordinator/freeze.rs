@@ -89,8 +89,9 @@ impl Coordinator {
             }
             Some(Answer::Refused { reason }) if from == replacement.former_primary && replacement.stage == Stage::Demoting => {
                 // A site whose primary has stopped must still be fenced, so that it is not promoted again.
-                if is_handover && replacement.stepped_down {
-                    let epoch = replacement.epoch;
+                let epoch = replacement.epoch;
+                let reported = self.reports.get(&from).is_some_and(|last| last.report.vacated >= epoch);
+                if is_handover && (replacement.stepped_down || reported) {
                     self.on_step_down(now, epoch, None);
                 } else {
                     self.abort_switchover(now, &format!("{from} refused: {reason}"));

@@ -22,6 +22,11 @@ impl Coordinator {
         self.pending_switchover().map(|request| request.heir.clone()).filter(|successor| !successor.is_empty())
     }
 
+    /// Whether the primary has no replica by design, so that a handover has none to wait for.
+    pub(super) fn is_only_database(&self) -> bool {
+        self.state.databases().count() == 1
+    }
+
     /// Hands the writes over once local replicas have the final position. Returns `false` if no handover is in progress or there is
     /// no final position, in which case a member is selected as in any change of primary.
     pub(super) fn drive_handover(&mut self, now: Clocks) -> bool {
@@ -44,7 +49,7 @@ impl Coordinator {
             SyncMode::Sync if self.state.sync.required_acks > 0 => enough_answers(&self.state, &holders),
             SyncMode::Degraded => true,
             // No commit has waited for a replica, and there may be none.
-            _ => !holders.is_empty() || waited > timeout / 2,
+            _ => !holders.is_empty() || self.is_only_database() || waited > timeout / 2,
         };
         let to = HandedOver { heir: successor, held: position };
         if self.record_step_down(&to) && is_replicated {
@@ -61,9 +66,10 @@ impl Coordinator {
         if replacement.final_position.is_some() {
             return false;
         }
-        // Only a promotion records a loss, and a planned cutover must not hide one. A paused cluster promotes no member by itself.
+        // Only a promotion records a loss, and a planned cutover must not hide one. A paused cluster promotes no member by itself,
+        // and neither does one that the other site has replaced.
         let may_lose = self.state.sync.mode == SyncMode::Async && member != replacement.former_primary;
-        if may_lose && !self.state.paused {
+        if may_lose && !self.state.paused && self.obstacle_in(&self.state).is_none() {
             return false;
         }
         let held = match self.state.phase_of(replacement.epoch) {

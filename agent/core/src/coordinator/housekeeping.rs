@@ -166,6 +166,9 @@ impl Coordinator {
         {
             return Some(reason);
         }
+        if is_handover && self.is_only_database() {
+            return None;
+        }
         if self.state.sync.mode == SyncMode::Degraded {
             // A degraded primary commits without a synchronous replica, but has every write itself. So a handover to another
             // cluster is safe, and so is the rollback of that handover.

@@ -40,6 +40,10 @@ impl Coordinator {
         }
         let (reported_at, position) = self.timed_primary_position()?;
         let known = candidate.missing_from(position)?;
+        // A source has no lease that would limit its later writes, so `describe_loss` calls them unknown.
+        if self.state.is_standby() {
+            return Some(known);
+        }
         let former = self.replacement.as_ref().and_then(|replacement| self.reports.get(&replacement.former_primary));
         let ended = former.filter(|last| last.report.position.is_none()).map_or(now, |last| last.at);
         // Its writes ended with its lease, however long the cluster has waited for a promotion since.
@@ -76,9 +80,32 @@ impl Coordinator {
         if self.hand_over_without_primary(now, member, &min_position) {
             return;
         }
+        let Some(mut promotion) = self.decide_promotion(now, member, counted, min_position, forced) else { return };
+        if let Some(obstacle) = self.obstacle_to(&promotion) {
+            return self.yield_to_other_site(obstacle);
+        }
         self.end_phase("freeze", now);
         self.end_phase("choose", now);
         let Some(replacement) = self.replacement.as_ref() else { return };
+        promotion.phases_ms = self.outage_phases(now, replacement);
+        let epoch = replacement.epoch;
+        let id = self.propose_with_retry(Command::Appoint(promotion));
+        if let Some(replacement) = self.replacement.as_mut() {
+            replacement.stage = Stage::Promoting { id, member };
+        }
+        self.log(format!("promoting {member} after {epoch}"));
+    }
+
+    /// The Raft entry that promotes `member`, with the phases that have ended so far.
+    fn decide_promotion(
+        &self,
+        now: Clocks,
+        member: MemberId,
+        counted: BTreeSet<MemberId>,
+        min_position: Position,
+        forced: bool,
+    ) -> Option<PromotionDecision> {
+        let replacement = self.replacement.as_ref()?;
         let report = self.reports.get(&member).map(|last| last.report.clone()).unwrap_or_default();
         let answer = replacement.answers.get(&member);
         let origin = answer.map_or_else(|| report.origin.clone(), |timed| timed.answer.origin.clone());
@@ -105,7 +132,7 @@ impl Coordinator {
         };
         let skips = self.reports.get(&member).and_then(|last| last.warning_of(Reason::TransactionSkipped));
         let skips = skips.map(|skips| format!("; {skips}")).unwrap_or_default();
-        let promotion = PromotionDecision {
+        Some(PromotionDecision {
             member,
             epoch: replacement.epoch,
             sync_version: self.state.sync.version,
@@ -121,13 +148,7 @@ impl Coordinator {
             lost,
             forced,
             life: answer.map_or(report.life, |timed| timed.answer.life),
-        };
-        let epoch = replacement.epoch;
-        let id = self.propose_with_retry(Command::Appoint(promotion));
-        if let Some(replacement) = self.replacement.as_mut() {
-            replacement.stage = Stage::Promoting { id, member };
-        }
-        self.log(format!("promoting {member} after {epoch}"));
+        })
     }
 
     pub(super) fn on_proposed(&mut self, now: Clocks, id: u64, applied: Option<Applied>) {
@@ -186,6 +207,9 @@ impl Coordinator {
     /// Orders `member` to promote, and grants the lease that the candidate requested when it reported its position. Raft
     /// committed the promotion after that request, so no further quorum check is needed.
     pub(super) fn send_promote(&mut self, now: Clocks, member: MemberId, epoch: Epoch, request: Option<(u64, u64, Nonce)>) {
+        if let Some(obstacle) = self.obstacle_in(&self.state) {
+            return self.yield_to_other_site(obstacle);
+        }
         let grant = request.filter(|(_, _, nonce)| self.grantor.may_grant(epoch, *nonce, now)).map(|(_, request, nonce)| {
             self.grantor.remember(epoch, nonce, self.state.settings.lease(), now);
             // The new primary may take writes before its first renewal arrives, so count this grant as a renewal.

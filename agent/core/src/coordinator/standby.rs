@@ -192,7 +192,8 @@ impl Coordinator {
         match self.timed_primary_position() {
             Some((at, position)) if former.is_source() => {
                 let age = now.at_least_since(at).as_secs_f64();
-                format!("; the source was at {position} {age:.1} s earlier, and this cluster continues from {resumed}")
+                let unknown = Reason::LossUnknown.tag("its later writes are unknown");
+                format!("; the source was at {position} {age:.1} s earlier, and this cluster continues from {resumed}; {unknown}")
             }
             _ => String::new(),
         }

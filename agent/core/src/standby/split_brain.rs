@@ -9,7 +9,7 @@ use super::serving_primary;
 use crate::lineage::{self, Lineage};
 use crate::state::{HistoryEntry, Outcome, PromotionReason, last_cutover};
 use crate::view::ClusterView;
-use crate::{ClusterState, MemberId};
+use crate::{ClusterState, MemberId, Reason};
 
 /// A site has just restarted if its primary was promoted within this time.
 const RECENT_PROMOTION_MS: u64 = 60_000;
@@ -38,7 +38,7 @@ pub enum Verdict {
     Idle,
     /// The lost site has rejoined as a standby. Clear its lost flag, which ends automatic fencing.
     Settle,
-    /// The other site was promoted after this one. Warn only.
+    /// The other site was promoted after this one. Warn, and promote no member.
     Superseded,
     /// Another cluster has the address of the other site. Warn only.
     Foreign,
@@ -64,17 +64,17 @@ impl OtherSite {
     #[must_use]
     pub fn verdict(&self, state: &ClusterState, started_ms: u64, now_ms: u64) -> Verdict {
         let (view, declared_lost) = (self.clock_corrected_view(), state.is_source_lost());
+        let is_standby = view.primary.is_some_and(MemberId::is_source);
+        // It has seen this site serve, and promotes no member until it is fenced.
+        if declared_lost && !is_standby && view.problems().has(Reason::SiteSuperseded) && !self.is_foreign() {
+            return Verdict::Fence;
+        }
         let Some(primary) = serving_primary(&view) else {
-            let is_standby = self.is_from_leader && view.primary.is_some_and(MemberId::is_source);
-            return if declared_lost && is_standby { Verdict::Settle } else { Verdict::Idle };
+            return if declared_lost && self.is_from_leader && is_standby { Verdict::Settle } else { Verdict::Idle };
         };
         if !self.has_replicated_remote_cutover() && promoted_later(&view, last_cutover(&state.history)) {
             Verdict::Superseded
-        } else if self
-            .replicated
-            .as_ref()
-            .is_some_and(|lineage| !lineage.cluster.is_empty() && lineage.cluster != view.cluster_id)
-        {
+        } else if self.is_foreign() {
             Verdict::Foreign
         } else if declared_lost && self.is_from_leader && primary.writable && just_restarted(&view, state, started_ms, now_ms) {
             Verdict::StepDown
@@ -92,6 +92,17 @@ impl OtherSite {
         [&self.view, &self.clock_corrected_view()]
             .iter()
             .all(|view| lineage::may_be_replaced(state, self.replicated.as_ref(), &view.history))
+    }
+
+    /// Whether the other site was promoted without a handover, and still has a quorum. One member's stale status must not keep
+    /// this site down after the other is lost in turn.
+    pub(crate) fn has_replaced_this_site(&self) -> bool {
+        let is_current = self.is_from_leader || serving_primary(&self.view).is_some_and(|primary| primary.writable);
+        is_current && last_cutover(&self.view.history).is_some_and(|cutover| cutover.reason == PromotionReason::Forced)
+    }
+
+    fn is_foreign(&self) -> bool {
+        self.replicated.as_ref().is_some_and(|lineage| !lineage.cluster.is_empty() && lineage.cluster != self.view.cluster_id)
     }
 
     fn has_replicated_remote_cutover(&self) -> bool {

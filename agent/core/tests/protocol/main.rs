@@ -30,6 +30,7 @@ mod serving_verdict;
 mod shutdown;
 mod silence;
 mod silent_primary;
+mod site_return;
 mod stalls;
 mod standby;
 mod startup_waits;

@@ -1,22 +1,22 @@
 //! Standby clusters: no member may ever write before the source server has stopped writes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use regent_core::coordinator::{Coordinator, Input, Output};
 use regent_core::message::{AckedWrites, Answer, FrozenAnswer, Ineligible, Order, Receiver, Renew, Report, Role, ServerStatus};
 use regent_core::settings::Settings;
 use regent_core::state::{
-    Applied, ClusterIdentity, ClusterState, Command, HandedOver, MemberInfo, Phase, PromotionDecision, PromotionReason,
-    Rejection, SyncMode, Tags,
+    Applied, ClusterIdentity, ClusterState, Command, HandedOver, HistoryEntry, MemberInfo, Phase, PromotionDecision,
+    PromotionReason, Rejection, SyncMode, Tags,
 };
 use regent_core::{EngineKind, Epoch, MemberId, Position};
 
-use crate::support::{A, B, C, clock_at, member_info, position, promotion, set_sync_members};
+use crate::support::{A, B, C, clock_at, member_info, position, promotion};
 
 const SOURCE: MemberId = MemberId::SOURCE;
 
-fn standby() -> ClusterState {
+pub(crate) fn standby() -> ClusterState {
     let members: BTreeMap<MemberId, MemberInfo> = [A, B, C].into_iter().map(|id| (id, member_info(Tags::default()))).collect();
     let created = ClusterIdentity { name: "t".to_owned(), cluster_id: "t".to_owned(), generation: 1, engine: EngineKind::Mysql };
     let mut state = ClusterState::default();
@@ -38,11 +38,11 @@ fn report_input(from: MemberId, count: u64, empty: bool) -> Input {
     renew_input(from, report(from, count, empty))
 }
 
-fn renew_input(from: MemberId, report: Report) -> Input {
+pub(crate) fn renew_input(from: MemberId, report: Report) -> Input {
     Input::Renew { token: 1, renew: Box::new(Renew { from, incarnation: 1, request: 1, nonce: None, lease_for: None, report }) }
 }
 
-fn report(from: MemberId, count: u64, empty: bool) -> Report {
+pub(crate) fn report(from: MemberId, count: u64, empty: bool) -> Report {
     Report {
         server: if empty { ServerStatus::Stopped } else { ServerStatus::Running },
         role: if from == SOURCE {
@@ -82,7 +82,7 @@ fn force_cutover(
     (coordinator, state, outputs)
 }
 
-fn position_answer(ballot: regent_core::Ballot, epoch: Epoch, count: u64) -> Option<Answer> {
+pub(crate) fn position_answer(ballot: regent_core::Ballot, epoch: Epoch, count: u64) -> Option<Answer> {
     Some(Answer::Frozen(Box::new(FrozenAnswer {
         ballot,
         epoch,
@@ -97,7 +97,7 @@ fn position_answer(ballot: regent_core::Ballot, epoch: Epoch, count: u64) -> Opt
     })))
 }
 
-fn orders(outputs: &[Output]) -> Vec<(MemberId, Order)> {
+pub(crate) fn orders(outputs: &[Output]) -> Vec<(MemberId, Order)> {
     let order = |output: &Output| match output {
         Output::Send { to, order } => Some((*to, order.clone())),
         _ => None,
@@ -105,7 +105,7 @@ fn orders(outputs: &[Output]) -> Vec<(MemberId, Order)> {
     outputs.iter().filter_map(order).collect()
 }
 
-fn first_proposal(outputs: &[Output]) -> Option<(u64, Command)> {
+pub(crate) fn first_proposal(outputs: &[Output]) -> Option<(u64, Command)> {
     outputs.iter().find_map(|output| match output {
         Output::Propose { id, proposal } => Some((*id, (**proposal).clone())),
         _ => None,
@@ -347,7 +347,7 @@ fn write_authority_is_handed_over_only_after_local_writes_have_stopped() {
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 9, &[A, C]))), Applied::Changed);
 }
 
-fn declare_lost(state: &mut ClusterState) {
+pub(crate) fn declare_lost(state: &mut ClusterState) {
     let forced = PromotionDecision { forced: true, reason: PromotionReason::Forced, ..promotion(state, A, 9, &[B]) };
     assert_eq!(state.apply(Command::Appoint(forced)), Applied::Changed);
     assert!(state.is_source_lost());
@@ -510,90 +510,37 @@ fn status_offers_a_cutover_only_while_a_member_can_be_promoted() {
     assert_eq!(coordinator.status(), "standby of the source server: regentctl cutover promotes this cluster");
 }
 
-/// Asks `state` for a handover, and returns the first command that changes its epoch, with its time. Each member has restarted
-/// with the given number of transactions. The primary, A, refuses its demotion, or does not answer if it is not listed. A new
-/// coordinator is elected after each commit if `elects`.
-fn fence_without_primary(mut state: ClusterState, members: &[(MemberId, u64)], elects: bool) -> (u64, Command) {
-    assert_eq!(state.apply(Command::RequestHandOver { epoch: Epoch(1), heir: "other".to_owned() }), Applied::Changed);
-    let held = |id| members.iter().find(|(member, _)| *member == id).map(|(_, count)| *count);
+/// Forces a promotion `wait_ms` after the primary's last report. The members lack 2 of its transactions.
+fn forced_promotion_after(mut state: ClusterState, wait_ms: u64) -> HistoryEntry {
+    let primary = state.primary.as_ref().expect("a primary").member;
+    state.paused = true;
     let mut coordinator = Coordinator::new(B, 1, Arc::new(state.clone()), clock_at(0));
-    for now in (0..60_000).step_by(100) {
-        let restarted = |&(id, count): &(MemberId, u64)| {
-            let vacated = Epoch((id == A).into());
-            renew_input(id, Report { role: Role::Detached, vacated, receiver: None, ..report(id, count, false) })
-        };
-        let mut inputs: VecDeque<Input> = members.iter().map(restarted).collect();
-        while let Some(input) = inputs.pop_front() {
-            let outputs = coordinator.step(clock_at(now), input);
-            for (from, order) in orders(&outputs) {
-                let answer = held(from).and_then(|count| match order {
-                    Order::Freeze { ballot, epoch, .. } => position_answer(ballot, epoch, count),
-                    _ => Some(Answer::Refused { reason: "is not the primary of e1".to_owned() }),
-                });
-                inputs.push_back(Input::Answered { from, ballot: order.ballot(), answer });
-            }
-            let Some((_, command)) = first_proposal(&outputs) else { continue };
-            assert_eq!(state.apply(command.clone()), Applied::Changed, "{command:?}");
-            if state.epoch > Epoch(1) {
-                return (now, command);
-            }
-            if elects {
-                coordinator = Coordinator::new(C, 2, Arc::new(state.clone()), clock_at(now));
-            }
-            inputs = [Input::State(Arc::new(state.clone()))].into();
-        }
+    coordinator.step(clock_at(0), report_input(primary, 4, false));
+    coordinator.step(clock_at(1000), report_input(primary, 9, false));
+    let now = clock_at(1000 + wait_ms);
+    coordinator.step(now, report_input(SOURCE, 0, true));
+    let request = Command::RequestSwitchover { epoch: state.epoch, to: Some(B), allow_data_loss: true, reason: String::new() };
+    assert_eq!(state.apply(request), Applied::Changed);
+    let mut outputs = coordinator.step(now, Input::State(Arc::new(state.clone())));
+    for (from, order) in orders(&outputs) {
+        let Order::Freeze { ballot, epoch, .. } = order else { continue };
+        outputs.extend(coordinator.step(now, Input::Answered { from, ballot, answer: position_answer(ballot, epoch, 7) }));
     }
-    panic!("still in the same epoch: {}", coordinator.status())
-}
-
-#[test]
-fn site_without_a_primary_is_fenced_without_a_promotion() {
-    let (all, replicas) = (&[(A, 9), (B, 7), (C, 8)][..], &[(B, 7), (C, 8)][..]);
-    let cases =
-        [(SyncMode::Sync, all, 8), (SyncMode::Sync, replicas, 8), (SyncMode::Degraded, all, 9), (SyncMode::Async, all, 9)];
-    for (mode, members, expected) in cases {
-        for (paused, elects) in [(true, false), (true, true), (false, false)] {
-            let mut state = crate::support::serving_cluster();
-            set_sync_members(&mut state, &[B, C]);
-            (state.sync.mode, state.paused) = (mode, paused);
-            let case = format!("{mode:?} {members:?}, paused: {paused}, election: {elects}");
-            let (_, command) = fence_without_primary(state, members, elects);
-            let Command::HandOver { to, .. } = command else { panic!("{case}: {command:?}") };
-            assert_eq!(to.held, position(expected), "{case}");
-        }
-    }
-}
-
-#[test]
-fn site_whose_primary_is_unreachable_hands_over_only_after_the_lease() {
-    let mut state = crate::support::serving_cluster();
-    set_sync_members(&mut state, &[B, C]);
-    assert_eq!(state.apply(Command::SetSettings { settings: Settings::with_lease(20_000) }), Applied::Changed);
-    let (at, command) = fence_without_primary(state, &[(B, 7), (C, 8)], false);
-    assert!(matches!(command, Command::HandOver { .. }) && at >= 20_000, "{at} ms: {command:?}");
+    assert_eq!(state.apply(first_proposal(&outputs).unwrap_or_else(|| panic!("{outputs:?}")).1), Applied::Changed);
+    state.last_promotion().expect("a promotion").clone()
 }
 
 #[test]
 fn estimated_loss_does_not_grow_while_the_operator_decides() {
-    let lost_after = |wait_ms: u64| {
-        let mut state = standby();
-        let mut coordinator = Coordinator::new(A, 1, Arc::new(state.clone()), clock_at(0));
-        coordinator.step(clock_at(0), report_input(SOURCE, 4, false));
-        coordinator.step(clock_at(1000), report_input(SOURCE, 9, false));
-        let now = clock_at(1000 + wait_ms);
-        coordinator.step(now, report_input(SOURCE, 0, true));
-        let request = Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: true, reason: String::new() };
-        assert_eq!(state.apply(request), Applied::Changed);
-        let mut outputs = coordinator.step(now, Input::State(Arc::new(state)));
-        let Some((_, Order::Freeze { ballot, epoch, .. })) = orders(&outputs).pop() else { panic!("{outputs:?}") };
-        for from in [A, B, C] {
-            outputs.extend(coordinator.step(now, Input::Answered { from, ballot, answer: position_answer(ballot, epoch, 9) }));
-        }
-        let Some((_, Command::Appoint(decision))) = first_proposal(&outputs) else { panic!("{outputs:?}") };
-        decision.lost
-    };
-    assert!(lost_after(60_000) > 0);
+    let lost_after = |wait_ms| forced_promotion_after(crate::support::serving_cluster(), wait_ms).lost;
+    assert!(lost_after(60_000) > 2);
     assert_eq!(lost_after(600_000), lost_after(60_000));
+}
+
+#[test]
+fn loss_of_a_forced_cutover_is_a_minimum() {
+    let promotion = forced_promotion_after(standby(), 60_000);
+    assert_eq!((promotion.lost, promotion.has_uncounted_loss()), (2, true));
 }
 
 #[test]
@@ -610,4 +557,14 @@ fn forced_cutover_prefers_a_member_that_replicated_to_a_diverged_one() {
     }
     let Some((_, Command::Appoint(decision))) = first_proposal(&outputs) else { panic!("{outputs:?}") };
     assert_eq!(decision.member, C);
+}
+
+#[test]
+fn site_of_one_server_accepts_a_planned_handover() {
+    let mut state = crate::support::serving_cluster();
+    state.members.retain(|id, _| *id == A);
+    state.sync.members.clear();
+    let mut coordinator = Coordinator::new(A, 1, Arc::new(state), clock_at(0));
+    coordinator.step(clock_at(1), Input::Renew { token: 1, renew: crate::support::renew(A, false) });
+    assert_eq!(coordinator.switchover_obstacle(clock_at(2), Some(SOURCE)), None);
 }

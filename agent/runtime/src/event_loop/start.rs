@@ -180,7 +180,12 @@ async fn run_agent(
     if let Some(engine) = &engine {
         agent_handoff::on_signal(&shared, engine);
     }
-    tracing::info!(member = %shared.me, cluster = config.cluster, record = status::summarize_record(&record), "Agent started");
+    tracing::info!(
+        member = config.member.name,
+        cluster = config.cluster,
+        record = status::summarize_record(&record),
+        "Agent started"
+    );
     let needs_reclone = shared.skips.borrow().are_pending(&record);
     let mut member = Member::new(
         MemberConfig {
@@ -206,6 +211,7 @@ async fn run_agent(
         coordinator: None,
         engine,
         standby,
+        other_site: standby::site_check::start(&shared),
         state: consensus.state(),
         state_tx,
         leadership: consensus.leadership(),
