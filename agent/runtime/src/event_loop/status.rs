@@ -361,6 +361,8 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
     let info = state.members.get(&id);
     let primary = state.primary.as_ref().is_some_and(|primary| primary.member == id);
     let lag = report.position.as_ref().zip(primary_pos).filter(|_| !primary).and_then(|(own, primary)| own.missing_from(primary));
+    // Such a server has applied all that it has received, so it reports no lag.
+    let is_left_behind = report.role == Role::Detached && lag != Some(0);
     let problems = report.problems();
     MemberView {
         id,
@@ -376,7 +378,7 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
         client_rules: String::new(),
         life: report.life,
         lag,
-        lag_ms: report.lag_ms.filter(|_| !primary).map(|ms| ms.max(unheard_ms(report, problems, lag))),
+        lag_ms: report.lag_ms.filter(|_| !primary && !is_left_behind).map(|ms| ms.max(unheard_ms(report, problems, lag))),
         estimated_failover_ms: candidate_apply_ms(id, report, problems, state).map(|ms| ms.saturating_add(BASE_FAILOVER_MS)),
         lease_ms: None,
         writable: is_writable(id, report.role, report, state),

@@ -1,5 +1,6 @@
 //! API actions that change the primary: switchover, cutover to another cluster, its rollback, and forced failover.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use regent_api::{ActError, Backend as _};
@@ -71,13 +72,9 @@ impl AgentBackend {
     /// Whether a target has just returned: it is about to replicate, or the primary is about to make it synchronous.
     async fn is_joining_sync_set(&self, to: Option<MemberId>) -> bool {
         let (state, members) = (self.shared.state(), self.told_cluster().await.members);
-        let streams = |id| {
-            members.iter().any(|member| member.id == id && member.role == Role::Replica && member.server == ServerStatus::Running)
-        };
-        let is_repointed = |id| {
-            let is_between = |role| matches!(role, Role::Detached | Role::Frozen);
-            members.iter().any(|member| member.id == id && is_between(member.role) && member.server == ServerStatus::Running)
-        };
+        let role_of = |id| members.iter().find(|member| member.id == id && may_become_ready(member)).map(|member| member.role);
+        let streams = |id| role_of(id) == Some(Role::Replica);
+        let is_repointed = |id| matches!(role_of(id), Some(Role::Detached | Role::Frozen));
         preflight::future_targets(&state, to).any(|id| streams(id) || is_repointed(id))
             || preflight::promotion_targets(&state, to).any(is_repointed)
     }
@@ -245,13 +242,18 @@ impl AgentBackend {
     }
 }
 
+/// Whether a short wait can make the member a switchover's target.
+fn may_become_ready(member: &MemberView) -> bool {
+    member.server == ServerStatus::Running && !member.problems().has(Reason::DataMismatch)
+}
+
 /// Only a forecast, because the leader chooses after it has stopped the replicas' receivers.
 fn describe_successor(view: &ClusterView, to: Option<MemberId>) -> String {
     let replicas = || view.members.iter().filter(|member| Some(member.id) != view.primary && !member.id.is_source());
-    // A standby's member that does not replicate may have diverged, and then lacks the source's writes whatever its position.
+    // A diverged member's own writes add to its position, so a cutover first compares what each lacks of the source's.
     let is_standby = view.primary.is_some_and(MemberId::is_source);
     let progress =
-        |member: &MemberView| member.position_amount.map(|amount| (is_standby && member.role == Role::Replica, amount));
+        |member: &MemberView| member.position_amount.map(|amount| (member.lag.filter(|_| is_standby).map(Reverse), amount));
     let furthest = replicas().filter_map(progress).max();
     let best = replicas().filter(|member| furthest.is_some() && progress(member) == furthest);
     let best = best.map(|member| member.name.as_str()).collect::<Vec<_>>().join(" or ");
@@ -268,6 +270,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn switchover_does_not_wait_for_a_target_with_incorrect_rows() {
+        let member =
+            |reason: Reason| MemberView { server: ServerStatus::Running, why_not: reason.tag("x"), ..MemberView::default() };
+        assert_eq!([Reason::NotAdmitted, Reason::DataMismatch].map(|reason| may_become_ready(&member(reason))), [true, false]);
+    }
+
+    #[test]
     fn dry_run_names_the_most_advanced_replicas() {
         let member = |(id, position_amount)| MemberView {
             id: MemberId(id),
@@ -281,5 +290,19 @@ mod tests {
             [None, Some(2), Some(4)].map(|to| describe_successor(&view, to.map(MemberId))),
             ["the most advanced replica (now m2 or m5)", "m2", "m4 and discard the later writes of m2 or m5"]
         );
+    }
+
+    #[test]
+    fn dry_run_of_a_cutover_names_the_member_that_lacks_least_of_the_source() {
+        let member = |id, lag, amount| MemberView {
+            id: MemberId(id),
+            name: format!("m{id}"),
+            lag: Some(lag),
+            position_amount: Some(amount),
+            ..MemberView::default()
+        };
+        let members = vec![member(1, 7, 102), member(2, 1, 8)];
+        let view = ClusterView { primary: Some(MemberId::SOURCE), members, ..ClusterView::default() };
+        assert_eq!(describe_successor(&view, None), "the most advanced replica (now m2)");
     }
 }
