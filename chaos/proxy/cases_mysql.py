@@ -66,6 +66,7 @@ for kind in ("UNSIGNED", "CHAR CHARSET latin1"):
 for variable, engine in (("connection", ENGINE), ("results", "mysql")):
     setup = [f"SET character_set_{variable} = utf16", "SET @n = 1.5"]
     moves(f"utf16/{variable}", setup, f"SELECT CAST(CONCAT_WS(' ', @n, @@character_set_{variable}) AS BINARY)", only=engine)
+moves("used_transaction_mode", ["SET TRANSACTION ISOLATION LEVEL SERIALIZABLE", "INSERT log VALUES (9)"], "SELECT 1")
 moves("autocommit_off", ["SET autocommit = 0"], "SELECT @@autocommit", 0)
 moves("unlocked_tables", ["LOCK TABLES place READ", "UNLOCK TABLES"], "SELECT 1")
 moves("multiple_results", [], "CALL result(); DO 1; SELECT 2", 1)

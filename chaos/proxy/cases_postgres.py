@@ -25,6 +25,7 @@ def create_schema(cluster: Cluster) -> None:
         {"".join(f"CREATE USER {name} PASSWORD '{PASSWORD}';" for name in ("tls_only", "cleartext", "rotated", "preset"))}
         CREATE USER hashed PASSWORD 'md5{hashlib.md5(f"{PASSWORD}hashed".encode()).hexdigest()}';
         CREATE USER drifting PASSWORD '{PASSWORD}' IN ROLE reader; ALTER ROLE drifting SET drift.tenant = 'a';
+        CREATE ROLE tuner SUPERUSER; CREATE USER tuning PASSWORD '{PASSWORD}' IN ROLE tuner;
         GRANT reader TO preset; ALTER ROLE preset SET preset.tenant = 'b'; ALTER ROLE preset SET role = reader;
         CREATE TABLE log (n int); CREATE TABLE altered (n int); CREATE SEQUENCE numbers;
         CREATE TABLE orders AS SELECT unnest('{{a,b}}'::text[]) AS tenant;
@@ -68,6 +69,7 @@ USERS = "SELECT session_user, current_user"
 moves("role/set", ['SET ROLE "Odd "" \'role"'], USERS, "app", "Odd \" 'role")
 moves("role/procedure", ["CALL take_role()"], USERS, "app", "reader")
 moves("role/none_despite_a_default", ["SET ROLE NONE"], USERS, "preset", "preset", user="preset")
+moves("role/needed_for_a_setting", ["SET ROLE tuner", "SET log_statement = ddl"], "SHOW log_statement", "ddl", user="tuning")
 moves(
     "role/session_authorization",
     ["SET log_statement = ddl", "SET SESSION AUTHORIZATION app", "SET ROLE reader"],
@@ -141,6 +143,25 @@ def defaults_changed_after_the_login(stage: Stage) -> Steps:
 def named_statement(stage: Stage) -> Steps:
     session = stage.connect(prepare_threshold=0)
     yield from stage.keeps(session, lambda: session.sql("SELECT %b + 1, %b, pg_typeof(%b)::text", 2**40, b"\0\xff", 1.5))
+
+
+@case
+def statement_prepared_without_a_sync(stage: Stage) -> Steps:
+    """As asyncpg prepares it."""
+    session = stage.connect()
+    connection = session.driver.pgconn
+    connection.enter_pipeline_mode()
+    for number, _ in enumerate(MOVES):
+        name = b"p%d" % number
+        connection.send_prepare(name, b"SELECT $1::int + 1")
+        connection.send_flush_request()
+        assert connection.get_result().status == psycopg.pq.ExecStatus.COMMAND_OK and connection.get_result() is None
+        yield
+        connection.send_query_prepared(name, [b"1"])
+        connection.pipeline_sync()
+        assert connection.get_result().get_value(0, 0) == b"2" and connection.get_result() is None
+        assert connection.get_result().status == psycopg.pq.ExecStatus.PIPELINE_SYNC
+    assert session.first_id not in stage.listed, stage.dry_run
 
 
 @case

@@ -129,10 +129,20 @@ def test_idle_sessions_survive_beside_busy_ones(cluster, proxy, count):
 
 
 @pytest.mark.engines("postgres")
-def test_a_locked_table_does_not_close_other_sessions(cluster, proxy):
-    policy = "CREATE TABLE docs (tenant text); CREATE POLICY own ON docs USING (tenant = current_setting('hidden.tenant'))"
-    # Only the policy tells the proxy this setting's name.
-    locker = Session(proxy.port, policy, "BEGIN; LOCK TABLE docs")
+@pytest.mark.parametrize(
+    "reader",
+    [
+        "POLICY own ON docs USING (tenant = {})",
+        "VIEW own AS SELECT * FROM docs WHERE tenant = {}",
+        "TRIGGER own BEFORE UPDATE ON docs FOR EACH ROW WHEN (new.tenant = {})"
+        " EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+    ],
+    ids=["policy", "view", "trigger"],
+)
+def test_a_locked_table_does_not_close_other_sessions(cluster, proxy, reader):
+    table = "DROP TABLE IF EXISTS docs CASCADE; CREATE TABLE docs (tenant text)"
+    # Only this object tells the proxy the setting's name.
+    locker = Session(proxy.port, table, "CREATE " + reader.format("current_setting('hidden.tenant')"), "BEGIN; LOCK TABLE docs")
     idle = Session(proxy.port, "DO $$BEGIN EXECUTE reverse('a = tnanet.neddih TES'); END$$")
     switch_over(cluster)
     assert idle.value("current_setting('hidden.tenant')") == "a"

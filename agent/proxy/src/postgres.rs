@@ -165,6 +165,10 @@ impl Protocol for Postgres {
         self.tracker.begins_transaction(input)
     }
 
+    fn end_open_request(&mut self, output: &mut BytesMut) {
+        self.tracker.end_preparation(output);
+    }
+
     fn quit(&mut self, output: &mut BytesMut) {
         output.extend_from_slice(TERMINATE);
     }

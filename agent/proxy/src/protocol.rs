@@ -37,6 +37,9 @@ pub(crate) trait Protocol: Sized {
     /// Records whether the client's requests are held in the proxy.
     fn set_held(&self, _held: bool) {}
 
+    /// Ends a request that the client has left open, if the client cannot notice that.
+    fn end_open_request(&mut self, _output: &mut BytesMut) {}
+
     /// Fails if the idle session could not move to a new primary. The check is invisible to the client. `round` identifies the
     /// switchover or dry run, within which sessions may share lookups.
     async fn ensure_movable(&mut self, relay: &mut Relay, round: u64) -> Result<()>;

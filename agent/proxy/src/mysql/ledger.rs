@@ -200,7 +200,7 @@ impl Ledger {
             self.lost_results &= !WARNINGS;
         }
         if effects.changes_rows && outcome.error.is_none() && !effects.is_compound {
-            self.last_transaction_request = self.context.request_count;
+            self.on_transaction_start();
         }
     }
 
@@ -313,6 +313,7 @@ mod tests {
             "CREATE TEMPORARY TABLE IF NOT EXISTS `t``` (a int)|DROP TEMPORARY TABLE IF EXISTS u, app.`t```",
             "SET timestamp = 1|SET timestamp = DEFAULT|SET @timestamp = 1",
             "SET SESSION TRANSACTION READ ONLY|SET TRANSACTION READ WRITE|COMMIT",
+            "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE|INSERT INTO t VALUES (1)",
             "SET NAMES latin1|PREPARE s FROM 'DO 1'|SET NAMES latin1",
             "PREPARE s FROM @text|DEALLOCATE PREPARE S",
         ] {

@@ -19,17 +19,21 @@ const FUNCTIONS_SQL: &str = "SELECT convert_to(proname, 'UTF8'), convert_to(body
 /// A regex by which the server pre-filters function bodies. It covers the keywords that [`Findings::of`] looks for.
 const KEYWORDS: &[u8] = br"set|show|execute|prepare|\mdo\M|lastval|currval|query_to_xml|ts_stat|ts_rewrite|u&";
 /// Selects everything besides function bodies that can name a setting, such as policies, defaults, triggers and rules.
-/// Deparsing locks the table, so an expression of a locked table comes as its parse tree.
-const EXPRESSIONS_SQL: &str = "SELECT convert_to(body, 'UTF8') FROM ( \
+/// Deparsing locks the tables, so an expression that needs a locked table or view comes as its parse tree.
+const EXPRESSIONS_SQL: &str = "WITH locked AS (SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock'), \
+    blocked AS (SELECT classid, objid FROM pg_depend WHERE refclassid = 'pg_class'::regclass AND refobjid IN (TABLE locked)) \
+    SELECT convert_to(body, 'UTF8') FROM ( \
     SELECT format('current_setting(%L)', split_part(item, '=', 1)) FROM ( \
         SELECT unnest(setconfig) FROM pg_db_role_setting UNION SELECT unnest(proconfig) FROM pg_proc WHERE oid >= 16384) s (item) \
-    UNION SELECT CASE WHEN relation IN (SELECT l.relation FROM pg_locks l WHERE mode = 'AccessExclusiveLock') THEN tree::text \
+    UNION SELECT CASE WHEN relation IN (TABLE locked) THEN tree::text \
         ELSE pg_get_expr(tree, relation) END FROM ( \
         SELECT polqual, polrelid FROM pg_policy UNION ALL SELECT polwithcheck, polrelid FROM pg_policy \
         UNION ALL SELECT adbin, adrelid FROM pg_attrdef UNION ALL SELECT conbin, conrelid FROM pg_constraint \
         UNION ALL SELECT typdefaultbin, 0 FROM pg_type) e (tree, relation) WHERE tree::text ~ $1 \
-    UNION SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE tgqual::text ~ $1 \
-    UNION SELECT pg_get_ruledef(oid) FROM pg_rewrite WHERE oid >= 16384 AND concat(ev_qual, ev_action) ~ $1 \
+    UNION SELECT CASE WHEN (tableoid, oid) IN (TABLE blocked) THEN tgqual::text ELSE pg_get_triggerdef(oid) END \
+        FROM pg_trigger WHERE tgqual::text ~ $1 \
+    UNION SELECT CASE WHEN (tableoid, oid) IN (TABLE blocked) THEN concat('{', ev_qual, ev_action) ELSE pg_get_ruledef(oid) END \
+        FROM pg_rewrite WHERE oid >= 16384 AND concat(ev_qual, ev_action) ~ $1 \
     UNION SELECT code::regprocedure::text FROM (SELECT oprcode FROM pg_operator UNION ALL SELECT aggtransfn FROM pg_aggregate \
         UNION ALL SELECT aggfinalfn FROM pg_aggregate) a (code) WHERE code::oid IN (2077, 2078, 3294)) found (body)";
 /// A call of `current_setting` or `set_config` in a parsed expression.
@@ -54,7 +58,7 @@ impl Catalog {
     pub(super) fn request() -> Result<Batch, Cause> {
         let mut batch = Batch::read_only()?;
         batch.pin_search_path()?;
-        // Deparsing a view or trigger locks its tables, so limit the wait for locks.
+        // A table may be locked after the query has looked, so limit the wait.
         batch.command("SET LOCAL lock_timeout = 500")?;
         batch.command("SET LOCAL quote_all_identifiers = off")?;
         batch.command("SET LOCAL jit = off")?;

@@ -69,6 +69,11 @@ impl Deferred {
         self.pending.len() >= PENDING_MAX
     }
 
+    /// Whether every request has had its reply, and none has failed since the last `Sync`.
+    pub(super) fn is_answered(&self) -> bool {
+        self.pending.is_empty() && !self.is_skipping
+    }
+
     pub(super) fn is_preparing(&self) -> bool {
         matches!(self.pending.back(), Some(Pending::OwnColumnCheck(_)))
     }

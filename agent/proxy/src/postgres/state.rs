@@ -7,7 +7,7 @@ use super::catalog::Catalog;
 use super::custom_settings::{Access, ReadableSettings};
 use super::deferred::PLACEHOLDER_SQL;
 use super::parse_context::PRIVILEGES;
-use super::wire::{HEADER_LEN, Parameters, SEQUENCE_VALUE_UNDEFINED, split_string};
+use super::wire::{HEADER_LEN, INSUFFICIENT_PRIVILEGE, Parameters, SEQUENCE_VALUE_UNDEFINED, split_string};
 use super::{Postgres, PostgresTracker};
 use crate::error::{Cause, Error, Result, malformed};
 use crate::peer::Peer;
@@ -212,7 +212,14 @@ impl State {
         tracker: &mut PostgresTracker,
     ) -> Result<()> {
         let discarded = &mut BytesMut::new();
-        let restored = self.settings_batch()?.run(server, parameters, discarded).await?.results.pop().unwrap_or_default();
+        let restored = match self.settings_batch(false)?.run(server, parameters, discarded).await {
+            // The session may have needed its role for a setting. The failure has rolled back all of them.
+            Err(Error::Rejected { code: INSUFFICIENT_PRIVILEGE, .. }) => {
+                self.settings_batch(true)?.run(server, parameters, discarded).await
+            }
+            result => result,
+        };
+        let restored = restored?.results.pop().unwrap_or_default();
         if !restored.iter().flatten().eq(self.settings.iter().map(|setting| &setting.value)) {
             return Err(Cause::Setting.into());
         }
@@ -239,9 +246,12 @@ impl State {
         Ok(())
     }
 
-    fn settings_batch(&self) -> Result<Batch, Cause> {
-        let mut batch = Batch::new();
-        for Setting { name, value, is_explicit } in &self.settings {
+    fn settings_batch(&self, role_first: bool) -> Result<Batch, Cause> {
+        let (mut batch, mut settings) = (Batch::new(), Vec::from_iter(&self.settings));
+        if role_first {
+            settings.sort_by_key(|setting| !matches!(&setting.name[..], b"client_encoding" | b"session_authorization" | b"role"));
+        }
+        for Setting { name, value, is_explicit } in settings {
             if let Some(value) = value {
                 batch.query(if *is_explicit { SET } else { SET_IF_DIFFERENT }, &[name, value])?;
             }

@@ -1,4 +1,5 @@
-//! Tracks a PostgreSQL session without modifying its messages. Only [`super::deferred`] adds any.
+//! Tracks a PostgreSQL session without modifying its messages. Only [`super::deferred`] and
+//! [`PostgresTracker::end_preparation`] add any.
 //!
 //! The server answers each `Query`, `FunctionCall` and `Sync` with one `ReadyForQuery`. A session can move to a new primary only
 //! when all are answered, so overcounting is safe: it only prevents the move.
@@ -16,7 +17,7 @@ use super::scan::{Findings, deallocated_name, dotted_names};
 use super::startup::Startup;
 use super::wire::{
     HEADER_LEN, Parameters, SEQUENCE_VALUE_UNDEFINED, error_field, header, request, split_string, sqlstate, statement_name,
-    used_statement,
+    used_statement, write,
 };
 use crate::error::Cause;
 use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, forward, is_begin};
@@ -36,6 +37,10 @@ pub struct PostgresTracker {
     has_unsynced_messages: bool,
     /// One of the unsynced messages is an `Execute`.
     has_executed: bool,
+    /// The unsynced messages only prepare, describe or close.
+    has_only_prepared: bool,
+    /// The next `ReadyForQuery` answers the proxy's own `Sync`.
+    awaits_own_sync: bool,
     in_transaction: bool,
     copy: CopyIn,
     /// Once set, `phase()` returns this, regardless of pending requests and the transaction state.
@@ -91,6 +96,18 @@ impl PostgresTracker {
         self.ledger.on_moved(readable);
     }
 
+    /// Sends the `Sync` that a driver such as asyncpg omits after preparing a statement. Without it the session would never become
+    /// idle. Nothing has run and no portal is bound, so it only releases the locks that parsing took.
+    pub(super) fn end_preparation(&mut self, output: &mut BytesMut) {
+        let is_answered = self.unanswered_requests == 0 && self.deferred.is_answered() && self.reply_bytes_left == 0;
+        if self.has_only_prepared && is_answered && self.request_bytes_left == 0 {
+            write(request::SYNC, &[], output);
+            self.deferred.on_request(request::SYNC, &[]);
+            (self.unanswered_requests, self.awaits_own_sync) = (1, true);
+            (self.has_unsynced_messages, self.has_only_prepared) = (false, false);
+        }
+    }
+
     fn admits(&mut self, tag: u8, body: &[u8], gate: Gate) -> bool {
         let needs_no_reply =
             matches!(tag, request::COPY_DATA | request::COPY_DONE | request::COPY_FAIL | request::FLUSH | request::TERMINATE);
@@ -140,6 +157,10 @@ impl PostgresTracker {
     }
 
     fn count_request(&mut self, tag: u8) -> Result<(), Cause> {
+        self.has_only_prepared = match tag {
+            request::PARSE | request::DESCRIBE | request::CLOSE => self.has_only_prepared || !self.has_unsynced_messages,
+            _ => self.has_only_prepared && tag == request::FLUSH,
+        };
         match tag {
             request::SYNC if self.copy.active => {}
             request::SYNC => {
@@ -329,11 +350,14 @@ impl Tracker for PostgresTracker {
                         | reply::ERROR_RESPONSE_TAG
                 );
                 let Some(body) = input.get(HEADER_LEN..if needs_body { size.min(HEAD_MAX) } else { HEADER_LEN }) else { break };
-                if self.deferred.on_reply(tag, body).inspect_err(|_| self.on_refused())? {
+                let is_own = self.deferred.on_reply(tag, body).inspect_err(|_| self.on_refused())?;
+                if !is_own {
+                    self.inspect_reply(tag, body)?;
+                }
+                if is_own || (tag == reply::READY_FOR_QUERY_TAG && std::mem::take(&mut self.awaits_own_sync)) {
                     input.advance(Some(size).filter(|size| *size <= input.len()).ok_or(Cause::Protocol)?);
                     continue;
                 }
-                self.inspect_reply(tag, body)?;
                 self.reply_bytes_left = size;
             }
             forward(&mut self.reply_bytes_left, input, output);

@@ -18,6 +18,7 @@ const NAME_MAX: usize = 63;
 const PARAMETERS_MAX: usize = 256;
 /// The SQLSTATE with which `currval` and `lastval` fail if the session has no sequence value yet.
 pub(super) const SEQUENCE_VALUE_UNDEFINED: u16 = 55000;
+pub(super) const INSUFFICIENT_PRIVILEGE: u16 = 42501;
 
 /// The tags of a client's messages.
 pub(super) mod request {

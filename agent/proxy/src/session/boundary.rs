@@ -128,12 +128,20 @@ impl<'a, P: Protocol> Session<'a, P> {
     /// A transaction that waits for its client may really wait for another session of that client, which the drain holds.
     async fn relay_and_report_stall(&mut self) -> Result<()> {
         while self.relay.activity.time_in(Phase::InTransaction) < STALL_TIME {
+            self.end_stalled_request();
             if let Ok(finished) = timeout(STALL_TIME / 4, self.relay_until(Gate::FinishTransaction)).await {
                 return finished;
             }
         }
         let _counted = self.target.token.map(|_| self.shared.stalled.enter());
         self.relay_until(Gate::FinishTransaction).await
+    }
+
+    /// A client that is about to continue its request does so on the same server.
+    pub(super) fn end_stalled_request(&mut self) {
+        if self.relay.activity.time_in(Phase::Busy) >= STALL_TIME {
+            self.protocol.end_open_request(&mut self.relay.server.output);
+        }
     }
 
     async fn read_request(&mut self) -> Result<()> {

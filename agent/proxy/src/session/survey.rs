@@ -53,6 +53,7 @@ impl<P: Protocol> Session<'_, P> {
             return Ok(Err(Cause::Replication));
         }
         loop {
+            self.end_stalled_request();
             match timeout_at(drain.started + drain.budget, self.relay_until(Gate::FinishTransaction)).await {
                 Ok(reached) => reached?,
                 Err(_) => return Ok(Err(Cause::Transaction)),

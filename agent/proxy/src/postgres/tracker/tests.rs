@@ -55,6 +55,25 @@ fn session_is_idle_after_each_variant_of_copy_from_stdin() {
 }
 
 #[test]
+fn only_an_answered_preparation_gets_a_sync_whose_reply_stays_hidden() {
+    let ends = |requests, replies| {
+        let (mut tracker, mut sent) = (PostgresTracker::default(), BytesMut::new());
+        tracker.exchange(requests, replies);
+        tracker.end_preparation(&mut sent);
+        (!sent.is_empty()).then_some((tracker, sent))
+    };
+    for (requests, replies) in [("P DS H", "1"), ("P DS H", "E"), ("P B H", "1 2"), ("B E P H", "2 C 1"), ("Q P H", "C")] {
+        assert!(ends(requests, replies).is_none(), "{requests}: {replies}");
+    }
+    let (mut tracker, sent) = ends("P DS H", "1 t n").unwrap();
+    assert_eq!(sent, messages("S"));
+    tracker.send("B E S", Gate::Open);
+    let mut received = BytesMut::new();
+    tracker.forward_server_data(&mut messages("ZI 2 C ZI"), &mut received).unwrap();
+    assert_eq!((received, tracker.phase()), (messages("2 C ZI"), Phase::Idle));
+}
+
+#[test]
 fn unnamed_statement_is_retained_only_if_its_parse_succeeded() {
     let mut tracker = PostgresTracker::default();
     tracker.exchange("P\0good S", "1 ZI");
