@@ -130,7 +130,11 @@ pub(crate) fn removal_action(name: &str, backend: &dyn Backend, force: bool, dry
 }
 
 pub(crate) fn parse_body<T: DeserializeOwned>(body: Value) -> Result<T, ActError> {
-    serde_json::from_value(body).map_err(|error| ActError::Invalid(error.to_string()))
+    serde_json::from_value(body).map_err(invalid_body)
+}
+
+pub(crate) fn invalid_body(error: serde_json::Error) -> ActError {
+    ActError::Invalid(regent_core::settings::InitialSettings::explain(&error))
 }
 
 fn member_id(cluster: &ClusterView, name: &str) -> Result<MemberId, ActError> {

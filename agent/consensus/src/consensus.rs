@@ -215,7 +215,7 @@ impl Consensus {
             timings: wanted_timings,
             tasks: Mutex::new(tasks),
         };
-        tracing::info!(member = %id, cluster, %address, "Raft started");
+        tracing::info!(member_id = %id, cluster, %address, "Raft started");
         Ok(Self { inner: Arc::new(inner) })
     }
 

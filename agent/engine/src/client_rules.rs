@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::compat::names::client_rules::*;
 pub use account_hosts::account_rule;
+pub(crate) use check::is_regent_account;
 pub use inherit::{Inherited, inherit};
 
 /// The size limit of each file. It is ample for real rules, and a request to the supervisor cannot be much larger.

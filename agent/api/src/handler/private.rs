@@ -109,7 +109,7 @@ impl Handler {
     }
 
     fn record_external_request(&self, reporter: &Request, body: &[u8]) -> Result<Value, ActError> {
-        let Reported { at_ms, request } = serde_json::from_slice(body).map_err(|error| ActError::Invalid(error.to_string()))?;
+        let Reported { at_ms, request } = serde_json::from_slice(body).map_err(crate::actions::invalid_body)?;
         self.diagnostics()?.record_request(audit::external_entry(&request, reporter), Some(at_ms));
         Ok(json!({}))
     }

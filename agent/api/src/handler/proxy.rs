@@ -82,5 +82,5 @@ impl Handler {
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ActError> {
-    serde_json::from_slice(body).map_err(|error| ActError::Invalid(error.to_string()))
+    serde_json::from_slice(body).map_err(crate::actions::invalid_body)
 }

@@ -291,6 +291,8 @@ async fn actions_reach_the_backend_and_errors_map_to_status_codes() {
         assert_eq!(reply.status, status, "{body}: {reply:?}");
         assert!(reply.json()["error"].is_string());
     }
+    let wrong_type = post("/take-back", r#"{"epoch":"x"}"#).await;
+    assert!(wrong_type.json()["error"].to_string().contains("expected a whole number"), "{wrong_type:?}");
     for (error, status) in [
         (ActError::Conflict("busy".to_owned()), 409),
         (ActError::Invalid("no".to_owned()), 422),

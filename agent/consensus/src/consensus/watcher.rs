@@ -53,7 +53,7 @@ impl Watcher {
     /// Clears the leader and publishes the failure.
     pub(super) fn fail(&self, reason: String) {
         self.forget_leader();
-        tracing::error!(member = %self.own_id, reason, "Raft ended");
+        tracing::error!(member_id = %self.own_id, reason, "Raft ended");
         self.failure.send_replace(Some(reason));
     }
 

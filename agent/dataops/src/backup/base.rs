@@ -177,7 +177,6 @@ async fn copy(server: &TemporaryServer, config: &Config, me: MemberId, donor: &D
     Ok(ddl?.check_nothing_recreated()?)
 }
 
-/// Creates a FIFO that any user with access to its directory can open.
 pub(crate) fn create_pipe(path: &Path) -> anyhow::Result<()> {
     fs::create_fifo(path).context("cannot create a pipe")
 }

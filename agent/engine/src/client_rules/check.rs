@@ -86,7 +86,7 @@ pub(super) fn is_any_address(address: &str) -> bool {
     matches!(address, "all" | "0.0.0.0/0" | "::/0" | "::0/0")
 }
 
-pub(super) fn is_regent_account(name: &str) -> bool {
+pub(crate) fn is_regent_account(name: &str) -> bool {
     let name = name.strip_prefix('+').unwrap_or(name);
     name == "regent" || name.starts_with("regent_")
 }

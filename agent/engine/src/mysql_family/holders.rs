@@ -58,7 +58,7 @@ fn largest_clients(sessions: &[Row]) -> Vec<String> {
     let mut counts = BTreeMap::<String, usize>::new();
     for row in sessions.iter().filter(|row| !row.text("host").is_empty()) {
         let (user, host) = (row.text("user"), row.text("host"));
-        if !user.starts_with("regent") && user != "event_scheduler" {
+        if !crate::client_rules::is_regent_account(user) && user != "event_scheduler" {
             *counts.entry(format!("{user}@{}", host.rsplit_once(':').map_or(host, |(host, _port)| host))).or_default() += 1;
         }
     }

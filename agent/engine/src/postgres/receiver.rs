@@ -139,7 +139,7 @@ impl Postgres {
             let old = receiver_pid(&mut session).await?;
             self.reload_conninfo(&mut session, FOLLOW_GRACE).await?;
             wait_for_receiver_exit(&mut session, &old, upstream, &self.application_name(upstream.acknowledges)).await?;
-            tracing::info!(primary = %upstream.member, acknowledges = upstream.acknowledges, "following");
+            tracing::info!(primary_id = %upstream.member, acknowledges = upstream.acknowledges, "following");
         } else if changed || is_new {
             self.reload(&mut session).await?;
             self.control.target().wait_for_postmaster(&call).await?;

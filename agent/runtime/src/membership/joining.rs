@@ -132,7 +132,7 @@ async fn join(config: &Arc<Config>, directory_id: u64, metrics: &Arc<Metrics>, l
     loop {
         let round = client.query_peers(&[]).await;
         if let Some((id, peers)) = round.admitted {
-            tracing::info!(member = %id, "Admitted to the cluster");
+            tracing::info!(member_id = %id, "Admitted to the cluster");
             if let Some(api) = api {
                 api.shutdown().await;
             }
