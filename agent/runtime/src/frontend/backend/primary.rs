@@ -6,7 +6,7 @@ use std::time::Duration;
 use regent_api::{ActError, Backend as _};
 use regent_core::logical::NOT_A_STANDBY;
 use regent_core::message::{Role, ServerStatus};
-use regent_core::state::Command;
+use regent_core::state::{Command, Phase};
 use regent_core::switchover::{Options, Policy};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Epoch, MemberId, Reason, preflight, standby};
@@ -214,7 +214,7 @@ impl AgentBackend {
             return Err(ActError::Conflict("that member is the primary: it accepts writes again as soon as it can".to_owned()));
         }
         if dry_run {
-            self.check_source_is_not_healthy().await?;
+            self.check_source_is_down().await?;
             let fence = if cutover { "" } else { "fence the primary, then " };
             let successor = describe_successor(&self.told_cluster().await, to);
             let message = format!("would {fence}promote {successor}, even if it lacks acknowledged writes");
@@ -227,13 +227,17 @@ impl AgentBackend {
     }
 
     /// Foresees the plainest refusal of a forced cutover. The report of a source that has just been lost gets time to change.
-    async fn check_source_is_not_healthy(&self) -> Result<(), ActError> {
+    async fn check_source_is_down(&self) -> Result<(), ActError> {
         let deadline = Instant::now() + TARGET_GRACE * 2;
-        let is_healthy = |member: &MemberView| member.id.is_source() && member.writable && member.why_not.is_empty();
-        while self.told_cluster().await.members.iter().any(is_healthy) {
+        let is_up = |member: &MemberView| {
+            member.id.is_source() && matches!(member.server, ServerStatus::Running | ServerStatus::Unhealthy)
+        };
+        let is_refused = |view: ClusterView| !matches!(view.phase, Some(Phase::Vacated { .. })) && view.members.iter().any(is_up);
+        while is_refused(self.told_cluster().await) {
             if Instant::now() >= deadline {
                 return Err(ActError::Conflict(
-                    Reason::SourceStillUp.tag("the source server is still up: cut over without --lost"),
+                    Reason::SourceStillUp
+                        .tag("the source server is still up: cut over without --lost, or stop it permanently first"),
                 ));
             }
             sleep(Duration::from_millis(100)).await;
