@@ -370,6 +370,11 @@ def test_standby_site():
     run("db2", "systemctl start regent-supervisor regent-agent")
     run("db3", "regentctl cutover --dry-run", poll=True)
     page.paste("Planned site switchover")
+    # A clone from the other site lacks the accounts with which that site's members replicated before.
+    run("db1", "regentctl cutover --yes", poll=True)
+    run("db3", "regentctl cutover --dry-run", poll=True)
+    run("db3", "regentctl reclone m101 --force --yes")
+    run("db3", "regentctl cutover --yes", poll=True)
     write(3, "db1")
     page.assert_all_executed()
 

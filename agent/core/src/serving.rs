@@ -45,7 +45,11 @@ pub enum WriteBlocker {
 }
 
 /// These explain an outage better than the state of the former primary.
-const PROMOTION_BLOCKERS: [Reason; 3] = [Reason::FencingFailed, Reason::TakeoverUnsafe, Reason::SiteSuperseded];
+const PROMOTION_BLOCKERS: [Reason; 4] =
+    [Reason::FencingFailed, Reason::TakeoverUnsafe, Reason::SiteSuperseded, Reason::SiteSplitBrain];
+
+/// A standby never promotes a member by itself.
+const SOURCE_REMEDY: &str = "Check the source server or the other site. If it is lost for good, run `regentctl cutover --lost`.";
 
 type CheckResult = Result<(), (Reason, String)>;
 
@@ -62,7 +66,8 @@ impl Serving {
             }
             Err(cause) => cause,
         };
-        let (_, remedy) = reason.explanation();
+        let is_source_down = view.leader.is_some() && view.primary.is_some_and(MemberId::is_source) && !view.stopped;
+        let remedy = if is_source_down { SOURCE_REMEDY } else { reason.explanation().1 };
         Self { ok: false, reason: reason.code().to_owned(), message, remedy: remedy.to_owned() }
     }
 

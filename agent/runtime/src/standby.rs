@@ -164,14 +164,18 @@ impl Standby {
             if !is_leader {
                 setup.last_failure = None;
             }
+            // The other site may be recloned without these accounts before it is the source again.
+            if !state.is_standby() {
+                setup.granted_members.clear();
+            }
             if !is_primary && let Some(external) = &self.shared.external {
                 external.warn(None);
             }
             if is_leader && state.is_standby() {
                 let report = self.report(&state, &mut setup).await;
                 self.send_report(report).await;
-            } else if is_primary && state.was_standby() {
-                let pause = if state.is_source_lost() { PROBE_TIMEOUT } else { FENCE_CHECK_INTERVAL };
+            } else if is_primary && (state.was_standby() || self.site().is_some()) {
+                let pause = if state.is_source_lost() || self.site().is_some() { PROBE_TIMEOUT } else { FENCE_CHECK_INTERVAL };
                 if fence_checked_at.is_none_or(|at: Instant| at.elapsed() > pause) {
                     fence_checked_at = Some(Instant::now());
                     self.check_fenced(&state).await;

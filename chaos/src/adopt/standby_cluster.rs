@@ -149,7 +149,8 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
         }
         Some(Stage::Meeting) => {
             writers.stop().await?;
-            check_split_brain(second, first, &log).await
+            check_split_brain(second, first, &log).await?;
+            start_together(second, first, &log).await
         }
         Some(Stage::Restore) => {
             writers.stop().await?;
@@ -206,9 +207,7 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
     tokio::time::sleep(2 * LOSS_WINDOW).await;
     let epoch = old.view().await?.epoch;
     let unreplicated_since = Instant::now() - LOSS_WINDOW;
-    for member in old.members() {
-        old.stop_member(member.id)?;
-    }
+    stop_all_members(old)?;
     let lost_at = Instant::now();
     retry_regentctl(new, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
     writers.wait_progress().await.context("at the first site")?;
@@ -274,12 +273,11 @@ async fn wait_same_rows(active: &Cluster, standby: &Cluster) -> Result<()> {
 /// Causes a split brain: promotes `standby` and writes to it while `active` is down, then restarts `active` and writes to it
 /// while `standby` is down. When `standby` returns, it must refuse writes and keep its data until an operator reclones it.
 async fn check_split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&str)) -> Result<()> {
-    let stop = |cluster: &Cluster| cluster.members().iter().try_for_each(|member| cluster.stop_member(member.id).map(drop));
-    stop(active)?;
+    stop_all_members(active)?;
     retry_regentctl(standby, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
     insert_row(standby, 1001).await?;
     let epoch = standby.view().await?.epoch;
-    stop(standby)?;
+    stop_all_members(standby)?;
     start_all_members(active)?;
     active.wait_healthy(HEALTH_TIMEOUT).await.context("the abandoned site, in isolation")?;
     insert_row(active, 1002).await?;
@@ -311,6 +309,22 @@ async fn check_split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&s
     Ok(())
 }
 
+/// Both sites are down after `new` was promoted, and start at the same moment. Only `new` may accept writes.
+async fn start_together(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<()> {
+    let epoch = old.view().await?.epoch;
+    stop_all_members(old)?;
+    retry_regentctl(new, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
+    insert_row(new, 1003).await?;
+    stop_all_members(new)?;
+    start_all_members(new)?;
+    start_all_members(old)?;
+    let is_standby = |view: &ClusterView| view.primary.is_some_and(MemberId::is_source);
+    check_no_promotion_since(&old.wait_until("the lost site is fenced", HEALTH_TIMEOUT, is_standby).await?, epoch)?;
+    new.wait_healthy(HEALTH_TIMEOUT).await?;
+    log("both sites started together, and only the survivor accepts writes");
+    Ok(())
+}
+
 /// Inserts one row for `writer` through a router. Retries on errors, because the router may not know the primary yet. A retry can
 /// duplicate the row, which is harmless here.
 async fn insert_row(cluster: &Cluster, writer: u32) -> Result<()> {
@@ -337,6 +351,10 @@ fn set_source(cluster: &Cluster, source: &Cluster) -> Result<()> {
 
 fn start_all_members(cluster: &Cluster) -> Result<()> {
     cluster.members().iter().try_for_each(|member| cluster.start_member(member.id))
+}
+
+fn stop_all_members(cluster: &Cluster) -> Result<()> {
+    cluster.members().iter().try_for_each(|member| cluster.stop_member(member.id).map(drop))
 }
 
 /// Retries the command, because a refusal may be transient.

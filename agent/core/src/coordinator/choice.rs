@@ -109,6 +109,9 @@ fn missing_answers_message(
         true => format!("{id} (its host rebooted and may have lost acknowledged writes)"),
         false => id.to_string(),
     };
+    if state.sync.members.is_empty() {
+        return "there is no synchronous replica".to_owned();
+    }
     let missing: Vec<String> = state.sync.members.difference(answered).map(label).collect();
     format!(
         "{} of {} members of the sync set have answered, more than {} are needed; missing: {}",

@@ -15,7 +15,7 @@ pub enum SiteCheck {
     /// No other site is configured, or it does not answer. A broken link must not stop a failover.
     #[default]
     Absent,
-    /// The agent has just started, and its first request is under way.
+    /// The agent has just started, and an answer may be under way.
     Pending,
     /// The last answer, and the Unix time in ms of the agent's start.
     Answered(Arc<OtherSite>, u64),
@@ -24,7 +24,8 @@ pub enum SiteCheck {
 /// Why a member of this site must not start to accept writes.
 pub(super) enum Obstacle {
     Unknown,
-    Superseded {
+    Superseded,
+    SplitBrain {
         address: String,
     },
     /// The other site has not declared this one lost, and so will not fence it.
@@ -58,9 +59,12 @@ impl Coordinator {
             SiteCheck::Pending => return Some(Obstacle::Unknown),
             SiteCheck::Answered(site, started_ms) => (site, *started_ms),
         };
-        let address = serving_primary(&site.view)?.database_address.clone();
+        if site.has_replaced(state) {
+            return Some(Obstacle::Superseded);
+        }
+        let address = serving_primary(&site.view).filter(|primary| primary.writable)?.database_address.clone();
         match site.verdict(state, started_ms, self.wall_ms) {
-            Verdict::Superseded if site.has_replaced_this_site() => Some(Obstacle::Superseded { address }),
+            Verdict::SplitBrain if state.is_source_lost() => Some(Obstacle::SplitBrain { address }),
             Verdict::StepDown => Some(Obstacle::ServedMeanwhile { address, cluster_id: site.view.cluster_id.clone() }),
             _ => None,
         }
@@ -69,9 +73,12 @@ impl Coordinator {
     pub(super) fn yield_to_other_site(&mut self, obstacle: Obstacle) {
         self.status = match obstacle {
             Obstacle::Unknown => "asking the other site whether it takes the writes".to_owned(),
-            Obstacle::Superseded { address } => Reason::SiteSuperseded.tag(format!(
-                "{address} of the other site takes the writes, so no member is promoted: wait until that site has fenced this \
-                 one, or stop that site"
+            Obstacle::Superseded => Reason::SiteSuperseded.tag(
+                "the other site has replaced this one, so no member is promoted: wait until it has fenced this site, or stop its \
+                 services",
+            ),
+            Obstacle::SplitBrain { address } => Reason::SiteSplitBrain.tag(format!(
+                "{address} of the lost site accepts writes, so no member is promoted: restart all services of the site to give up"
             )),
             Obstacle::ServedMeanwhile { address, cluster_id } => {
                 self.request_handover(cluster_id);

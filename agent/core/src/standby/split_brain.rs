@@ -72,16 +72,21 @@ impl OtherSite {
         let Some(primary) = serving_primary(&view) else {
             return if declared_lost && self.is_from_leader && is_standby { Verdict::Settle } else { Verdict::Idle };
         };
-        if !self.has_replicated_remote_cutover() && promoted_later(&view, last_cutover(&state.history)) {
+        // Both sites have started together, so no client relies on the lost one, even if it was promoted first.
+        let started_together = has_restarted(state, started_ms, now_ms) && !promoted_before(&view, started_ms);
+        if self.was_promoted_later(state) {
             Verdict::Superseded
         } else if self.is_foreign() {
             Verdict::Foreign
         } else if declared_lost && self.is_from_leader && primary.writable && just_restarted(&view, state, started_ms, now_ms) {
             Verdict::StepDown
-        } else if declared_lost && !remote_served_since_cutover(&view, state) {
+        } else if declared_lost && (started_together || !remote_served_since_cutover(&view, state)) {
             Verdict::Fence
-        } else {
+        } else if self.is_from_leader || primary.writable {
             Verdict::SplitBrain
+        } else {
+            // A member that is alone may have missed the handover.
+            Verdict::Idle
         }
     }
 
@@ -94,11 +99,16 @@ impl OtherSite {
             .all(|view| lineage::may_be_replaced(state, self.replicated.as_ref(), &view.history))
     }
 
-    /// Whether the other site was promoted without a handover, and still has a quorum. One member's stale status must not keep
-    /// this site down after the other is lost in turn.
-    pub(crate) fn has_replaced_this_site(&self) -> bool {
-        let is_current = self.is_from_leader || serving_primary(&self.view).is_some_and(|primary| primary.writable);
-        is_current && last_cutover(&self.view.history).is_some_and(|cutover| cutover.reason == PromotionReason::Forced)
+    /// Whether the other site was promoted without a handover, after this one. It counts even without a quorum or a primary,
+    /// because it may be starting too.
+    pub(crate) fn has_replaced(&self, state: &ClusterState) -> bool {
+        let is_active = !self.view.stopped && self.view.primary.is_some_and(|primary| !primary.is_source());
+        let was_forced = last_cutover(&self.view.history).is_some_and(|cutover| cutover.reason == PromotionReason::Forced);
+        is_active && was_forced && self.was_promoted_later(state)
+    }
+
+    fn was_promoted_later(&self, state: &ClusterState) -> bool {
+        !self.has_replicated_remote_cutover() && promoted_later(&self.clock_corrected_view(), last_cutover(&state.history))
     }
 
     fn is_foreign(&self) -> bool {
@@ -131,19 +141,23 @@ fn remote_served_since_cutover(view: &ClusterView, state: &ClusterState) -> bool
     })
 }
 
-/// Whether this site has just restarted, and the other site got a primary while this one was down. A recent promotion alone does
-/// not prove a restart, since a failover or switchover also causes a promotion.
+/// Whether this site has just restarted, and the other site got a primary while this one was down.
 pub(super) fn just_restarted(view: &ClusterView, state: &ClusterState, started_ms: u64, now_ms: u64) -> bool {
-    let remote = view.history.iter().rfind(|entry| entry.outcome == Outcome::Served);
-    let is_restart = |newest: &HistoryEntry| {
+    remote_served_since_cutover(view, state) && has_restarted(state, started_ms, now_ms) && promoted_before(view, started_ms)
+}
+
+fn promoted_before(view: &ClusterView, at_ms: u64) -> bool {
+    view.history.iter().rfind(|entry| entry.outcome == Outcome::Served).is_some_and(|remote| remote.at_ms < at_ms)
+}
+
+/// A recent promotion alone does not prove a restart, since a failover or switchover also causes a promotion.
+fn has_restarted(state: &ClusterState, started_ms: u64, now_ms: u64) -> bool {
+    state.last_promotion().is_some_and(|newest| {
         // Crash recovery can delay the promotion indefinitely, so compare the agent's start with the start of the outage.
         let waited = Duration::try_from_secs_f64(newest.until_writable_ms() / 1000.0).unwrap_or_default();
         let outage_start = newest.at_ms.saturating_sub(u64::try_from(waited.as_millis()).unwrap_or(u64::MAX));
         newest.reason != PromotionReason::Switchover
             && now_ms.saturating_sub(newest.at_ms) < RECENT_PROMOTION_MS
             && outage_start.saturating_sub(started_ms) < RECENT_START_MS
-    };
-    remote_served_since_cutover(view, state)
-        && state.last_promotion().is_some_and(is_restart)
-        && remote.is_some_and(|remote| remote.at_ms < started_ms)
+    })
 }

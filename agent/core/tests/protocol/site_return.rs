@@ -186,10 +186,10 @@ fn survivor_fences_a_site_that_waits_for_it() {
 fn site_promotes_unless_the_other_site_is_known_to_have_replaced_it() {
     let mut standby = survivor();
     standby.view.primary = Some(MemberId::SOURCE);
-    let mut without_quorum = OtherSite { is_from_leader: false, ..survivor() };
-    without_quorum.view.members[0].writable = false;
+    let mut stopped = survivor();
+    stopped.view.stopped = true;
     let migrated = other_site(MemberId::SOURCE, PromotionReason::Switchover);
-    for other in [SiteCheck::Absent, answered(standby), answered(without_quorum), answered(migrated)] {
+    for other in [SiteCheck::Absent, answered(standby), answered(stopped), answered(migrated)] {
         let mut site = Site { other: SiteCheck::Pending, ..Site::new(active_site(), ALL) };
         assert_eq!(site.run(), End::Waits);
         site.other = other;
@@ -197,16 +197,48 @@ fn site_promotes_unless_the_other_site_is_known_to_have_replaced_it() {
     }
 }
 
+/// A site that was promoted with `cutover --lost`.
+fn promoted_site() -> ClusterState {
+    let mut state = standby();
+    declare_lost(&mut state);
+    state.apply(Command::Serving { member: A, epoch: state.epoch, phases_ms: Default::default() });
+    set_sync_members(&mut state, &[B, C]);
+    state
+}
+
+const CAUGHT_UP: &[(MemberId, u64)] = &[(A, 9), (B, 9), (C, 9)];
+
 #[test]
 fn site_that_returns_last_hands_over_without_accepting_writes() {
     for mode in [SyncMode::Sync, SyncMode::Async] {
-        let mut state = standby();
-        declare_lost(&mut state);
-        state.apply(Command::Serving { member: A, epoch: state.epoch, phases_ms: Default::default() });
-        set_sync_members(&mut state, &[B, C]);
+        let mut state = promoted_site();
         state.sync.mode = mode;
         let other = answered(other_site(MemberId(101), PromotionReason::Restart));
-        let end = Site { other, ..Site::new(state, &[(A, 9), (B, 9), (C, 9)]) }.run();
+        let end = Site { other, ..Site::new(state, CAUGHT_UP) }.run();
         assert!(matches!(end, End::HandedOver(_)), "{mode:?}: {end:?}");
     }
+}
+
+#[test]
+fn replaced_site_waits_for_a_survivor_that_is_starting_too() {
+    let mut starting = OtherSite { is_from_leader: false, ..survivor() };
+    starting.view.members[0].writable = false;
+    assert_eq!(Site { other: answered(starting), ..Site::new(active_site(), ALL) }.run(), End::Waits);
+}
+
+#[test]
+fn survivor_fences_a_lost_site_that_started_with_it_and_was_promoted_first() {
+    let mut site = Site::new(promoted_site(), CAUGHT_UP);
+    assert_eq!(site.run(), End::OrderedToWrite);
+    let mut lost = other_site(MemberId(101), PromotionReason::Restart);
+    lost.view.history[0].at_ms = RETURNED_MS - 500;
+    assert_eq!(lost.verdict(&site.state, RETURNED_MS - 1000, RETURNED_MS + 5000), Verdict::Fence);
+}
+
+#[test]
+fn failover_does_not_renew_a_split_brain() {
+    let lost = Arc::new(other_site(MemberId(101), PromotionReason::Restart));
+    let mut site = Site { other: SiteCheck::Answered(lost, 0), ..Site::new(promoted_site(), CAUGHT_UP) };
+    assert_eq!(site.run(), End::Waits);
+    assert!(Reason::SiteSplitBrain.is_in(site.coordinator.status()), "{}", site.coordinator.status());
 }

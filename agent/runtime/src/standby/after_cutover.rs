@@ -37,11 +37,12 @@ impl Standby {
                 None
             }
             Verdict::Superseded => Some(Reason::SiteSuperseded.tag(format!(
-                "the other site was promoted after this one, and {address} takes the writes: let it fence this site, or stop this site"
+                "split brain: {address} of the other site was promoted after this one: let it fence this site, or stop this site"
             ))),
-            Verdict::Foreign => Some(Reason::SiteForeign.tag(format!(
-                "another cluster answers at {address}, in place of the other site: correct `source.site`"
-            ))),
+            Verdict::Foreign => Some(
+                Reason::SiteForeign
+                    .tag(format!("another cluster answers at {address}, in place of the other site: correct `source.site`")),
+            ),
             Verdict::StepDown => Some(Reason::SiteSteppedDown.tag(self.step_down(state, &other.view, &address).await)),
             Verdict::Fence if self.fence_site(state, &address).await => None,
             Verdict::Fence => Some(Reason::SiteSplitBrain.tag(format!(

@@ -170,8 +170,13 @@ pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
     } else {
         ok(own.role.as_str())
     };
-    let warnings = own.typed_warnings().filter(|warning| !is_reported_elsewhere(facts, own, *warning)).map(|(_, text)| text);
-    Ok([verdict].into_iter().chain(warnings.map(|text| warning(text, remedy_for(text, REMEDY_SEE_DOCS)))).collect())
+    let warnings = own.typed_warnings().filter(|warning| !is_reported_elsewhere(facts, own, *warning));
+    Ok([verdict].into_iter().chain(warnings.map(rate_warning)).collect())
+}
+
+fn rate_warning((reasons, text): (regent_core::Reasons, &String)) -> Verdict {
+    let remedy = remedy_for(text, REMEDY_SEE_DOCS);
+    if reasons.has_any(&[Reason::SiteSplitBrain, Reason::SiteSuperseded]) { failed(text, remedy) } else { warning(text, remedy) }
 }
 
 /// Whether another check already reports `warning`.
@@ -195,4 +200,16 @@ fn require_direct_replies(facts: &Facts, members: &[&MemberView], needed: usize)
     let unreachable: Vec<&str> = members.iter().filter(|one| facts.own_view(one).is_err()).map(|one| one.name.as_str()).collect();
     let is_enough = members.len() - unreachable.len() >= needed;
     is_enough.then_some(()).ok_or_else(|| Missing::Unreachable(format!("no status from {}", unreachable.join(", "))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn split_brain_is_a_failure_at_both_sites() {
+        let status = |reason: Reason| rate_warning(([reason].into_iter().collect(), &reason.tag("x"))).status;
+        let reasons = [Reason::SiteSplitBrain, Reason::SiteSuperseded, Reason::SiteForeign];
+        assert_eq!(reasons.map(status), [Status::Failed, Status::Failed, Status::Warning]);
+    }
 }
