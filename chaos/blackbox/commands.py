@@ -76,3 +76,8 @@ def wait_for_answer(expected: T, query: Callable[[], T], seconds: float = 240) -
 
 def step(done: str) -> None:
     print(f"{time.monotonic() - _STARTED:6.0f} s  {done}", flush=True)
+
+
+def identity(path: Path) -> str:
+    """Tells a file from its replacement. The inode alone cannot, because a second replacement may reuse it."""
+    return run("stat", "--dereference", "--format=%i %w", path)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from commands import Failed, error_of, wait_for
+from commands import Failed, error_of, identity, wait_for
 from host_cluster import ClusterWithBackups
 from hosts import Host
 from machine import POSTGRES
@@ -81,13 +81,13 @@ def restart(step: Step) -> Check:
 
 def reclone(step: Step) -> Check:
     data = step.target.volume / "data"
-    before = data.stat().st_ino
+    before = identity(data)
     error = step.attempt("reclone", step.target.name, "--force", "--yes")
 
     def check() -> None:
         outcomes = step.outcomes("reclone")
         assert error or outcomes == ["done"] or step.cluster.wait_healthy() == step.target, outcomes
-        assert outcomes != ["done"] or data.stat().st_ino != before, "the data directory is the old one"
+        assert outcomes != ["done"] or identity(data) != before, "the data directory is the old one"
 
     return check
 

@@ -6,7 +6,7 @@ import time
 from contextlib import ExitStack, contextmanager
 
 import pytest
-from commands import run, wait_for, wait_for_answer
+from commands import identity, run, wait_for, wait_for_answer
 from host_cluster import SERVER, ClusterWithBackups, started
 from machine import ENGINE, PASSWORD, POSTGRES, directory
 
@@ -52,7 +52,7 @@ def fill(host):
 
 
 def inodes(cluster):
-    return [(host.volume / "data").stat().st_ino for host in cluster.hosts]
+    return [identity(host.volume / "data") for host in cluster.hosts]
 
 
 @contextmanager

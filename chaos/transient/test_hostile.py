@@ -9,7 +9,7 @@ from resource import RLIMIT_NOFILE, getrlimit, setrlimit
 
 import pytest
 from client import Client
-from commands import error_of, step, wait_for
+from commands import error_of, identity, step, wait_for
 from host_cluster import SERVER, open_session, started
 from hosts import CLIENT
 from machine import ENGINE, POSTGRES
@@ -60,7 +60,7 @@ def cluster():
 
 def data_directories(cluster):
     """A reclone puts another directory in place."""
-    return [(host.volume / "data").stat().st_ino for host in cluster.hosts]
+    return [identity(host.volume / "data") for host in cluster.hosts]
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from commands import error_of, wait_for, wait_for_answer, wait_for_success
+from commands import error_of, identity, wait_for, wait_for_answer, wait_for_success
 from host_cluster import SERVER, ClusterWithBackups, started
 
 ROWS = "SELECT n FROM written ORDER BY n"
@@ -116,13 +116,13 @@ def test_backup_can_be_followed_and_cancelled(cluster):
 
 def test_requested_reclone_outlasts_its_agent(cluster):
     replica = replica_of(cluster)
-    before = (replica.volume / "data").stat().st_ino
+    before = identity(replica.volume / "data")
     with replica.server_stopped():
         cluster.ctl("reclone", replica.name, "--force", "--yes")
         replica.kill("agent")
     replica.start("agent")
     assert "reclone" in cluster.ctl("operations", "follow")
-    assert (replica.volume / "data").stat().st_ino != before
+    assert identity(replica.volume / "data") != before
 
 
 def test_failover_to_a_fresh_clone_leaves_no_gap_in_the_archive(cluster):
