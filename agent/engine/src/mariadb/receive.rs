@@ -381,6 +381,8 @@ fn gtid_state_for_clone(primary: &str, copied: &str) -> String {
             gtids.push(gtid);
         }
     }
+    // The server takes a domain's last entry for its newest, and refuses a replica that asks to start at another one.
+    gtids.sort_by_key(|gtid| sequence_per_domain(gtid));
     gtids.join(",")
 }
 
@@ -427,7 +429,7 @@ mod tests {
 
     #[test]
     fn clone_gtid_state_includes_servers_whose_last_write_precedes_the_clone() {
-        assert_eq!(gtid_state_for_clone("0-1-7,0-2-9,0-3-20", "0-2-9"), "0-2-9,0-1-7");
+        assert_eq!(gtid_state_for_clone("0-1-7,0-2-9,0-3-20", "0-2-9"), "0-1-7,0-2-9");
         assert_eq!(
             gtid_state_for_clone("0-1-12,0-2-9", "0-2-9"),
             "0-2-9",

@@ -65,6 +65,7 @@ impl Executor {
             return Ok(());
         }
         let (before, is_of_other_lineage) = (self.shared.status(), self.has_different_lineage());
+        tracing::info!(donor = %self.shared.name_of(primary), why = before.0.why_not, "Recloning the database");
         let copied = match &external {
             Some(external) => external.copy(host, &self.database_members()).await?,
             None => false,
@@ -72,7 +73,6 @@ impl Executor {
         if !copied {
             let fifo_writer = fetch(&self.shared, self.engine.as_ref(), primary).await?;
             donor.stream = fifo_writer.as_ref().map(|fifo_writer| fifo_writer.fifo.clone());
-            tracing::info!(donor = %self.shared.name_of(primary), "Recloning the database");
             let copied = self.engine.reclone(host, &donor).await;
             drop(fifo_writer);
             copied?;
