@@ -22,7 +22,9 @@ KEYS = {
     "stamp": ("timestamp", "from_unixtime(1700000000 + {})"),
     "parted": ("int", "{}"),
 } | ({"uuid": ("uuid", UUID)} if ENGINE == "mariadb" else {})
-SECONDARY = "SELECT sum(n) FROM second FORCE INDEX (s) WHERE a IS NULL AND b BETWEEN '04000' AND '08000'"
+# It reads no row, and no more of the index than this range, although the table's statistics are stale.
+SECONDARY = "SELECT sum(w) FROM second FORCE INDEX (s) WHERE length(b) < 0 AND a IS NULL AND b BETWEEN '04000' AND '08000'"
+BY_INDEX = [("s", "length(b)"), ("PRIMARY", "w")]
 
 
 def table(name):
@@ -42,8 +44,9 @@ def create_innodb_tables(db):
         # Only on the primary, so that the same rows have other page numbers there.
         db.sql(f"SET sql_log_bin = 0; ALTER TABLE {table(name)} FORCE")
     values = tuple(f"v{n}" for n in range(256))
-    db.sql(f"CREATE TABLE second (n int PRIMARY KEY, a int, b varchar(400), e enum{values}, KEY s (a, b, e))")
-    db.sql("INSERT INTO second SELECT n, IF(n < 12000, NULL, n), rpad(lpad(n, 5, '0'), 400, 'x'), 'v255' FROM numbers")
+    columns = f"n int PRIMARY KEY, a int, b varchar(400), e enum{values}, w int, KEY s (a, b, e)"
+    db.sql(f"CREATE TABLE second ({columns}) STATS_AUTO_RECALC = 0")
+    db.sql("INSERT INTO second SELECT n, IF(n < 12000, NULL, n), rpad(lpad(n, 5, '0'), 400, 'x'), 'v255', 0 FROM numbers")
     db.sql("ALTER TABLE text ADD COLUMN (" + ", ".join(f"c{n} int" for n in range(9)) + ")")
     db.sql(
         "CREATE TABLE old ROW_FORMAT = REDUNDANT SELECT n, repeat('x', 800) w FROM numbers; ALTER TABLE old ADD PRIMARY KEY (n)"
@@ -107,6 +110,7 @@ def assert_only_the_hot_rows_are_cached(member):
     missed = {name: pages_read(member, hot_query(name)) for name in KEYS} | {"second": pages_read(member, SECONDARY)}
     assert max(missed.values()) < 15, missed
     cold = {name: pages_read(member, f"SELECT sum(length(w)) FROM {table(name)}") for name in KEYS}
+    cold |= {index: pages_read(member, f"SELECT sum({column}) FROM second FORCE INDEX ({index})") for index, column in BY_INDEX}
     assert min(cold.values()) > 200, cold
 
 
@@ -148,6 +152,18 @@ def test_a_switchover_waits_for_its_target(cluster, replica):
     cluster.ctl("config", "set", "warming.enabled=true", "warming.max_rate_mb=4")
     assert f"warming the cache of {replica.name}" in cluster.ctl("switchover", "--yes", "--wait=5s", "--to", replica.name)
     assert_only_the_hot_rows_are_cached(replica)
+
+
+@pytest.mark.engines("mysql", "mariadb")
+def test_a_switchover_does_not_scan_a_warm_target_again(cluster, replica):
+    cluster.ctl("config", "set", "warming.enabled=true")
+    wait_for(
+        "a pass", lambda: (now := status(cluster, replica))["completed_at_ms"] and now["read_bytes"] and not now["percent"], 60
+    )
+    counter = "SHOW GLOBAL STATUS LIKE 'Handler_read_next'"
+    before = int(replica.admin().sql(counter).split()[1])
+    cluster.ctl("switchover", "--yes", "--to", replica.name)
+    assert int(replica.admin().sql(counter).split()[1]) - before < HOT[1] - HOT[0]
 
 
 def test_a_switchover_proceeds_at_its_deadline(cluster, replica):

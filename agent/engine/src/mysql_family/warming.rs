@@ -27,7 +27,8 @@ const USAGE_SQL: &str = "SELECT @@innodb_buffer_pool_size AS size, @@innodb_page
     SHOW GLOBAL STATUS WHERE Variable_name IN ('Innodb_pages_read', 'Innodb_pages_created')";
 const BYTES_READ_SQL: &str = "SHOW GLOBAL STATUS LIKE 'Innodb_data_read'";
 /// Without a snapshot, a scan of a secondary index reads no other index and no undo log.
-const SCAN_SETUP_SQL: &str = "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; SET SESSION time_zone = '+00:00'";
+const SCAN_SETUP_SQL: &str = "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; \
+    SET SESSION time_zone = '+00:00', optimizer_switch = 'index_condition_pushdown=on'";
 /// A scan took too long, or its table is locked or has changed.
 const SKIPPED_ERRORS: [u16; 11] = [1049, 1054, 1146, 1176, 1205, 1267, 1412, 1735, 1747, 1969, 3024];
 

@@ -21,9 +21,13 @@ pub(super) fn is_worth_copying(usage: CacheUsage) -> bool {
     usage.loaded_bytes >= LOADED_BYTES_MIN
 }
 
-/// Whether 1 % of the cache has changed.
 pub(super) fn has_changed(before: CacheUsage, now: CacheUsage) -> bool {
-    now.loaded_bytes.abs_diff(before.loaded_bytes) >= now.size_bytes / 100
+    is_change(now.loaded_bytes.abs_diff(before.loaded_bytes), now)
+}
+
+/// Whether `loaded_bytes` are 1 % of the cache.
+pub(super) fn is_change(loaded_bytes: u64, cache: CacheUsage) -> bool {
+    loaded_bytes >= cache.size_bytes / 100
 }
 
 /// How much has entered the cache since it had taken in `loaded_bytes`. 0 if that is less than a quarter of it.

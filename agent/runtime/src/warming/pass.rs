@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use regent_core::{EngineKind, MemberId};
 use regent_engine::traits::DatabaseEngine;
-use regent_engine::warming::{CacheWarmer, Load, Loaded, Part};
+use regent_engine::warming::{CacheUsage, CacheWarmer, Load, Loaded, Part};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -33,13 +33,34 @@ struct Pass<'a> {
     checking_time: Duration,
 }
 
+/// The last pass that read its whole list.
+#[derive(Clone, Copy)]
+struct LastPass {
+    list_id: u64,
+    ended: Instant,
+    /// How much had entered the primary's cache at that list.
+    primary_loaded_bytes: Option<u64>,
+    /// This member's buffer pool after the pass.
+    pool: Option<CacheUsage>,
+}
+
+impl LastPass {
+    /// Whether both buffer pools still hold the same pages. Scanning a large pool again could use up a switchover's deadline.
+    fn is_current(&self, list: &Summary, pool: Option<CacheUsage>) -> bool {
+        let (pools, primary) = (self.pool.zip(pool), self.primary_loaded_bytes.zip(list.loaded_bytes));
+        pools.zip(primary).is_some_and(|((before, now), (listed, loaded))| {
+            !pace::has_changed(before, now) && !pace::is_change(loaded.abs_diff(listed), now)
+        })
+    }
+}
+
 pub(super) async fn repeat(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, primary: MemberId) {
-    let (warming, mut last_list, mut rest) = (&shared.warming, None, CHECK_INTERVAL);
+    let (warming, mut last_pass, mut rest) = (&shared.warming, None, CHECK_INTERVAL);
     loop {
         let due = Instant::now() + rest;
         while !warming.is_demanded() && timeout_at(due, warming.wake.notified()).await.is_ok() {}
         let started = Instant::now();
-        let result = Box::pin(run_if_needed(shared, engine, primary, &mut last_list)).await.map_err(|error| format!("{error:#}"));
+        let result = Box::pin(run_if_needed(shared, engine, primary, &mut last_pass)).await.map_err(|error| format!("{error:#}"));
         rest = result.as_ref().map_or_else(|_| pace::rest(Duration::ZERO, started.elapsed()), |rest| *rest);
         warming.state.send_modify(|state| {
             if let Some(error) = result.as_ref().err().filter(|error| state.status.error.as_ref() != Some(error)) {
@@ -50,28 +71,34 @@ pub(super) async fn repeat(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, pr
     }
 }
 
-/// Returns the pause before the next pass. `last_list` is the ID of the last list that was read whole, and when.
+/// Returns the pause before the next pass.
 async fn run_if_needed(
     shared: &Arc<Shared>,
     engine: &dyn DatabaseEngine,
     primary: MemberId,
-    last_list: &mut Option<(u64, Instant)>,
+    last_pass: &mut Option<LastPass>,
 ) -> anyhow::Result<Duration> {
     let is_demanded = shared.warming.is_demanded();
     let list: Summary = ask(shared, primary, Query::Begin { is_demanded }).await?;
-    if !is_demanded && last_list.is_some_and(|(id, at)| id == list.id && at.elapsed() < pace::REFRESH_INTERVAL) {
+    if !is_demanded && last_pass.is_some_and(|last| last.list_id == list.id && last.ended.elapsed() < pace::REFRESH_INTERVAL) {
+        return Ok(pace::INTERVAL_MIN);
+    }
+    let warmer = engine.cache_warmer().context("this member has no cache")?;
+    let has_pool = engine.kind() != EngineKind::Postgres && list.parts > 0;
+    let pool = if has_pool { Some(warmer.usage().await?) } else { None };
+    if is_demanded && last_pass.is_some_and(|last| last.is_current(&list, pool)) {
         return Ok(pace::INTERVAL_MIN);
     }
     shared.warming.update(|status| {
         *status = Status { completed_at_ms: status.completed_at_ms, skipped_indexes: list.skipped, ..Status::default() };
     });
-    let warmer = engine.cache_warmer().context("this member has no cache")?;
-    let has_pool = engine.kind() != EngineKind::Postgres && list.parts > 0;
-    let pool_bytes = if has_pool { Some(warmer.usage().await?.size_bytes) } else { None };
+    let pool_bytes = pool.map(|pool| pool.size_bytes);
     let (second_reads, primary_time, checking_time) = Default::default();
     let mut pass = Pass { shared, primary, warmer, pool_bytes, second_reads, primary_time, checking_time };
     let planned = pass.run(list.parts).await?;
-    *last_list = (shared.warming.state.borrow().status.missed_bytes == 0).then(|| (list.id, Instant::now()));
+    let pool = if has_pool { Some(pass.warmer.usage().await?) } else { None };
+    let this_pass = LastPass { list_id: list.id, ended: Instant::now(), primary_loaded_bytes: list.loaded_bytes, pool };
+    *last_pass = (shared.warming.state.borrow().status.missed_bytes == 0).then_some(this_pass);
     shared.warming.update(|status| {
         (status.completed_at_ms, status.listed_at_bytes) =
             (Some(regent_node::clock::wall_ms()), Some(list.loaded_bytes.unwrap_or(0)));

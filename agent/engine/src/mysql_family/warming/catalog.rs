@@ -19,7 +19,7 @@ pub(super) struct Index {
     pub(super) root: u32,
     /// The index's name in messages.
     pub(super) label: String,
-    /// A query that reads only this index, without its `WHERE` clause.
+    /// A query that reads only this index, up to the key range in its `WHERE` clause.
     pub(super) select: String,
     /// The fields of its node pointers. Empty if they are not supported.
     pub(super) columns: Vec<Column>,
@@ -50,7 +50,7 @@ pub(super) async fn indexes(session: &mut Session, kind: EngineKind, spaces: &[u
         if own.is_empty() {
             own.push(Root { name: "PRIMARY", page: FIRST_ROOT, is_clustered: true });
         }
-        indexes.extend(indexes_of(session, table, &own).await?);
+        indexes.extend(indexes_of(session, kind, table, &own).await?);
     }
     Ok(indexes)
 }
@@ -67,7 +67,7 @@ pub(super) async fn user_spaces(session: &mut Session, kind: EngineKind, spaces:
     Ok(rows.iter().filter_map(|row| row.text("space").parse().ok()).collect())
 }
 
-async fn indexes_of(session: &mut Session, space: &Row, roots: &[Root<'_>]) -> Result<Vec<Index>, EngineError> {
+async fn indexes_of(session: &mut Session, kind: EngineKind, space: &Row, roots: &[Root<'_>]) -> Result<Vec<Index>, EngineError> {
     let name = split_name(space.text("name")).filter(|(database, ..)| !["mysql", "sys", "regent"].contains(database));
     let Some((database, table, partition)) = name else { return Ok(Vec::new()) };
     let filter = format!("WHERE table_schema = {} AND table_name = {}", literal(database), literal(table));
@@ -79,36 +79,43 @@ async fn indexes_of(session: &mut Session, space: &Row, roots: &[Root<'_>]) -> R
     );
     let rows = session.rows(&Call::new("describe an index", STEP_TIMEOUT), &sql).await?;
     let partition = partition.map(|name| format!(" PARTITION ({})", identifier(name))).unwrap_or_default();
+    let (label, table) = (format!("{database}.{table}"), format!("{}.{}{partition}", identifier(database), identifier(table)));
     let clustered = roots.iter().find(|root| root.is_clustered).map_or("", |root| root.name);
     let index = |root: &Root<'_>| Index {
         space: space.text("space").parse().unwrap_or(0),
         path: space.text("path").trim_start_matches("./").to_owned(),
         root: root.page,
-        label: format!("{database}.{table}.{}", root.name),
-        select: format!(
-            "SELECT {} FROM {}.{}{partition} FORCE INDEX ({})",
-            aggregate(&rows, root),
-            identifier(database),
-            identifier(table),
-            identifier(root.name)
-        ),
+        label: format!("{label}.{}", root.name),
+        select: select(kind, &rows, root, clustered, &table),
         columns: key_columns(&rows, root.name, clustered).unwrap_or_default(),
     };
     // Without columns, this is one of InnoDB's internal tables.
     Ok(roots.iter().filter(|_| !rows.is_empty()).map(index).collect())
 }
 
-/// With stale statistics, MySQL scans all of an index that covers the query. So a scan of the rows also names a column outside the
-/// key. For `COUNT(*)`, MySQL may choose another index.
-fn aggregate(rows: &[Row], root: &Root<'_>) -> String {
-    let is_key =
-        |name: &str| rows.iter().any(|row| row.optional("index_name") == Some(root.name) && row.text("column_name") == name);
+/// With stale statistics, MySQL scans all of an index that covers the query. So a scan also names a column outside the key. In a
+/// secondary index, a condition that is never true then keeps the rows from being read. For `COUNT(*)`, MySQL may choose another
+/// index.
+fn select(kind: EngineKind, rows: &[Row], root: &Root<'_>, clustered: &str, table: &str) -> String {
+    let is_in = |index: &str, column: &Row| {
+        rows.iter().any(|row| row.optional("index_name") == Some(index) && row.text("column_name") == column.text("column_name"))
+    };
     // A BLOB would be read from other pages, and a virtual column would be computed.
-    let plain = rows.iter().filter(|row| Column::parse(row, false).is_some() && !row.text("extra").contains("VIRTUAL"));
-    let others = plain.filter(|row| root.is_clustered && !is_key(row.text("column_name")));
+    let plain = || rows.iter().filter(|row| Column::parse(row, false).is_some() && !row.text("extra").contains("VIRTUAL"));
     // A long string may be on other pages too.
-    let shortest = others.min_by_key(|row| row.number("character_octet_length"));
-    shortest.map_or_else(|| "SUM(1)".to_owned(), |row| format!("SUM(LENGTH({}))", identifier(row.text("column_name"))))
+    let other = plain()
+        .filter(|row| !is_in(root.name, row) && !is_in(clustered, row))
+        .min_by_key(|row| row.number("character_octet_length"));
+    // MySQL evaluates no condition inside an index of a virtual column.
+    let has_virtual = rows.iter().any(|row| row.text("extra").contains("VIRTUAL") && is_in(root.name, row));
+    let own = plain().find(|row| kind == EngineKind::Mysql && !has_virtual && is_in(root.name, row));
+    let length = |row: &Row| format!("LENGTH({})", identifier(row.text("column_name")));
+    let (summand, guard) = match (other, own) {
+        (Some(other), _) if root.is_clustered => (length(other), String::new()),
+        (Some(other), Some(own)) => (length(other), format!(" {} < 0 AND", length(own))),
+        _ => ("1".to_owned(), String::new()),
+    };
+    format!("SELECT SUM({summand}) FROM {table} FORCE INDEX ({}) WHERE{guard}", identifier(root.name))
 }
 
 /// Splits `database/table#p#partition#sp#subpartition`.

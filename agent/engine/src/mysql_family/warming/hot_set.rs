@@ -149,7 +149,7 @@ impl HotSet for Branches {
         let leaves = if node.level == 0 { vec![0] } else { self.cached_children(branch, &node) };
         let scan = |run: &[usize]| {
             let [start, end] = [run[0], run[0] + run.len()].map(|child| branch.boundary(&node, child));
-            let sql = format!("{} WHERE {}", branch.index.select, range_condition(&branch.index.columns, start, end));
+            let sql = format!("{} {}", branch.index.select, range_condition(&branch.index.columns, start, end));
             Load { sql, bytes: run.len() as u64 * page_size }
         };
         let runs =
