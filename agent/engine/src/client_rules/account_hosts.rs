@@ -1,5 +1,7 @@
 //! Translates the hosts of MySQL and MariaDB accounts into engine-neutral address rules.
 
+use std::cmp::Reverse;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use regent_access::Network;
@@ -33,15 +35,27 @@ pub(crate) async fn read(
     deadline: Duration,
 ) -> Result<Vec<Rule>, EngineError> {
     let call = Call::new("list the accounts' hosts", deadline);
-    // Sort roughly in the order in which the server matches accounts: the most specific host first.
     let sql = format!(
         "SELECT User AS name, Host AS host, {is_locked} AS is_locked, @@skip_name_resolve AS numeric_only FROM {table} \
-         WHERE Host <> 'localhost' AND User NOT REGEXP '{REGENT_ACCOUNT_PATTERN}' \
-         ORDER BY Host IN ('%', ''), INSTR(Host, '%') > 0, INSTR(Host, '%') DESC, INSTR(Host, '/') > 0, User = '', User"
+         WHERE Host <> 'localhost' AND User NOT REGEXP '{REGENT_ACCOUNT_PATTERN}' ORDER BY User"
     );
-    let rows = connection.lock(&call).await?.rows(&call, &sql).await?;
+    let mut rows = connection.lock(&call).await?.rows(&call, &sql).await?;
+    rows.sort_by_key(|row| (match_order(row.text("host")), row.text("name").is_empty()));
     let usable = rows.iter().filter(|row| !(row.flag("numeric_only") && is_host_name(row.text("host"))));
     Ok(usable.map(|row| account_rule(row.text("name"), row.text("host"), row.flag("is_locked"))).collect())
+}
+
+/// The server tries the most specific host first: addresses, CIDR networks, networks with a mask, patterns, `%` and the empty host.
+fn match_order(host: &str) -> (u8, Reverse<usize>) {
+    let mask_bits = |mask: &str| mask.parse::<Ipv4Addr>().map(|mask| mask.to_bits().leading_ones() as usize);
+    let (kind, length) = match (host, host.find(['%', '_']), host.split_once('/')) {
+        ("", ..) => (5, 0),
+        ("%", ..) => (4, 0),
+        (_, Some(wildcard), _) => (3, wildcard),
+        (_, _, Some((_, mask))) => mask_bits(mask).map_or_else(|_| (1, mask.parse().unwrap_or(0)), |bits| (2, bits)),
+        _ => (0, 0),
+    };
+    (kind, Reverse(length))
 }
 
 fn is_host_name(host: &str) -> bool {
@@ -70,5 +84,14 @@ mod tests {
         for host in ["10.1%", "10.%.0.1", "%.example.org", "10.1.2._", "1.2.3.4.5.%", "fd00:%"] {
             assert_eq!(parse_network(host), None, "{host}");
         }
+    }
+
+    #[test]
+    fn the_most_specific_host_is_matched_first() {
+        let networks = ["10.1.2.3", "10.1.2.0/24", "10.0.0.0/8", "10.1.2.0/255.255.255.0", "10.0.0.0/255.0.0.0"];
+        let expected = [networks, ["10.1.2._", "10.1.%", "10.%", "%", ""]].concat();
+        let mut hosts: Vec<_> = expected.iter().rev().copied().collect();
+        hosts.sort_by_key(|host| match_order(host));
+        assert_eq!(hosts, expected);
     }
 }
