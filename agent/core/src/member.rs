@@ -53,7 +53,7 @@ pub use health::{Health, ProbeKind};
 pub use operation::{Op, OpOutcome, ServerFacts, StartupAction};
 pub use record::{DataSwap, Record};
 pub use server::{FrozenFacts, Server, ServerMode};
-pub use silent_primary::Responder;
+pub use silent_primary::{NET_TIMEOUT, Responder};
 pub use sync::{AttachedReplica, SyncOp};
 
 use backoff::StartLimiter;

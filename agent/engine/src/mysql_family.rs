@@ -39,3 +39,16 @@ pub(crate) mod warming;
 
 /// An SQL regular expression for the accounts of the agent, its health checks, cloning and replication.
 pub(crate) const REGENT_ACCOUNT_PATTERN: &str = "^regent(_check|_clone|_m[0-9]+(_async)?)?$";
+
+/// An SQL condition on a column `user`: whether it is a member's replication account, unlike a user's `regent_monitor`.
+macro_rules! is_member_account {
+    () => {
+        "user REGEXP '^regent_m[0-9]+(_async)?$'"
+    };
+}
+pub(crate) use is_member_account;
+
+/// An SQL condition on a column `user`: whether Regent has created that account, permanently or for a task.
+pub(crate) fn is_regent_account() -> String {
+    format!("(user REGEXP '{REGENT_ACCOUNT_PATTERN}' OR user REGEXP '^regent_(read(_[0-9]+)?|load|views)$')")
+}

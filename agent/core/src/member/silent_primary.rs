@@ -16,7 +16,7 @@ use crate::time::Clocks;
 /// After this long without a message, one replication heartbeat is overdue.
 const SILENCE_THRESHOLD_MS: u64 = 1400;
 /// The server's `replica_net_timeout` or `slave_net_timeout`, which ends a silent connection in any case.
-const NET_TIMEOUT: Duration = Duration::from_secs(8);
+pub const NET_TIMEOUT: Duration = Duration::from_secs(8);
 /// The pause before the next probe, after the primary's server has answered one.
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
 

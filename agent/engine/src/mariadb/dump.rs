@@ -25,7 +25,7 @@ use crate::mysql_family::dump::{ACTION, QUERY_TIMEOUT, login_file};
 use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, Target, literal};
 use crate::mysql_family::task_account::{READ_GRANTS, TaskAccount, VIEW_CREATOR, VIEW_GRANTS};
-use crate::mysql_family::{dump, external_files};
+use crate::mysql_family::{dump, external_files, is_regent_account};
 
 const KIND: EngineKind = EngineKind::Mariadb;
 
@@ -190,7 +190,8 @@ fn dump_job(loader: &Config, (endpoint, ca_pem): (&SourceEndpoint, Option<String
 fn finish_sql(config: &Config, members: &[MemberId]) -> String {
     let grants: String = members.iter().map(|member| accounts::member_sql(config, *member)).collect();
     format!(
-        "RESET SLAVE ALL;\nDELETE FROM mysql.global_priv WHERE User LIKE 'regent%';\nFLUSH PRIVILEGES;\n{}{}{grants}SHUTDOWN",
+        "RESET SLAVE ALL;\nDELETE FROM mysql.global_priv WHERE {};\nFLUSH PRIVILEGES;\n{}{}{grants}SHUTDOWN",
+        is_regent_account(),
         accounts::agent_sql(config),
         accounts::CREATE_TABLES,
     )

@@ -24,6 +24,7 @@ use crate::host::Host;
 use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, PersistentConnection, Row, Session, SqlError, Target, literal};
 use crate::mysql_family::session_setup::NO_BINLOG;
+use crate::mysql_family::{is_member_account, is_regent_account};
 
 /// Timeout for preflight queries and account changes. An account change may have to wait for a lock.
 const DDL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,9 +56,12 @@ pub(super) const IS_UNLOCKED: &str =
     "JSON_VALUE(Priv, '$.is_role') IS NULL AND COALESCE(JSON_VALUE(Priv, '$.account_locked'), '0') NOT IN ('1', 'true')";
 
 /// All sessions except this one, system threads and replicas.
-const CLIENT_SESSIONS: &str = "SELECT id FROM information_schema.PROCESSLIST WHERE id <> CONNECTION_ID() \
-    AND user NOT IN ('system user', 'event_scheduler') AND user NOT LIKE 'regent\\_m%' AND command NOT LIKE 'Binlog Dump%' \
-    AND command NOT IN ('Daemon', 'Slave_IO', 'Slave_SQL', 'Slave_worker')";
+const CLIENT_SESSIONS: &str = concat!(
+    "SELECT id FROM information_schema.PROCESSLIST WHERE id <> CONNECTION_ID() \
+     AND user NOT IN ('system user', 'event_scheduler') AND NOT (",
+    is_member_account!(),
+    ") AND command NOT LIKE 'Binlog Dump%' AND command NOT IN ('Daemon', 'Slave_IO', 'Slave_SQL', 'Slave_worker')"
+);
 
 /// The source server, reached over the network with a user account.
 pub(super) struct SourceServer {
@@ -75,8 +79,9 @@ fn schema_comment(cluster: &str) -> String {
 /// Locks all unlocked accounts except the migration `login`, which operators need to unblock the server.
 fn lock_sql(login: &str) -> String {
     format!(
-        "INSERT IGNORE INTO regent.closed SELECT User, Host FROM mysql.global_priv WHERE User NOT LIKE 'regent%' AND User <> {} \
+        "INSERT IGNORE INTO regent.closed SELECT User, Host FROM mysql.global_priv WHERE NOT {} AND User <> {} \
          AND {IS_UNLOCKED}; {LOCK_ACCOUNTS}",
+        is_regent_account(),
         literal(login)
     )
 }
@@ -308,6 +313,6 @@ mod tests {
     #[test]
     fn migration_login_is_not_locked() {
         let sql = lock_sql("it's me");
-        assert!(sql.contains("User <> 'it''s me'") && sql.contains("User NOT LIKE 'regent%'"), "{sql}");
+        assert!(sql.contains("User <> 'it''s me'") && sql.contains(&is_regent_account()), "{sql}");
     }
 }

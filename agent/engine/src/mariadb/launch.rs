@@ -162,7 +162,7 @@ pub(crate) const FIXED_OPTIONS: &[&str] = &[
     // delays a failover. In seconds; 0 means 30.
     "--rpl-semi-sync-slave-kill-conn-timeout=1",
     // Longer than the default `stall_tolerance_ms`, to avoid a reconnect attempt, which STOP SLAVE cannot interrupt. The agent
-    // handles a stalled connection earlier. Its `NET_TIMEOUT` must have the same value.
+    // handles a stalled connection earlier.
     "--slave-net-timeout=8",
     // Retries forever.
     "--master-retry-count=0",

@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use regent_core::{EngineKind, Position};
 
-use super::accounts::ADMIN;
 use super::launch::REJECT_CLIENTS;
 use super::receive::drain;
 use super::state::ServerState;
 use super::write_lock;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::clients;
 use crate::mysql_family::session::{Call, Row, Session, SqlError, Target, literal};
+use crate::mysql_family::{clients, is_member_account};
 use crate::profiler::Statement;
 use crate::types::{Demoted, SyncRule};
 
@@ -234,7 +233,7 @@ pub(super) async fn end_clients(sql: &mut Session, call: &Call) -> Result<(), En
 }
 
 async fn client_sessions(sql: &mut Session, call: &Call) -> Result<Vec<Row>, SqlError> {
-    sql.rows(call, &format!("SELECT id {FROM_CLIENT_SESSIONS} AND user NOT LIKE '{ADMIN}\\_m%'")).await
+    sql.rows(call, &format!("SELECT id {FROM_CLIENT_SESSIONS} AND NOT ({})", is_member_account!())).await
 }
 
 pub(super) async fn kill_soft(sql: &mut Session, call: &Call, scope: &str, sessions: &[Row]) -> Result<(), EngineError> {

@@ -11,11 +11,12 @@
 
 use super::write::kill_soft;
 use crate::error::{EngineError, Fault};
+use crate::mysql_family::is_regent_account;
 use crate::mysql_family::session::{Call, Session, Target};
 
 /// Finds an account with READ ONLY ADMIN, or with SUPER, which used to include it.
 const BYPASS_ACCOUNTS: &str = "SELECT 1 FROM mysql.global_priv WHERE CAST(JSON_VALUE(Priv, '$.access') AS UNSIGNED) & (8589934592 | 32768) <> 0 \
-    AND User NOT LIKE 'regent%' AND User <> 'mariadb.sys' LIMIT 1";
+    AND User <> 'mariadb.sys'";
 
 /// Sessions that wait for the lock or have uncommitted changes. `regent` is not excluded, because events run as their definer,
 /// which may be that account.
@@ -32,7 +33,7 @@ pub(super) async fn acquire(
     target: &Target,
     wants_events: bool,
 ) -> Result<Option<Session>, EngineError> {
-    if !wants_events && sql.row(call, BYPASS_ACCOUNTS).await?.is_none() {
+    if !wants_events && sql.row(call, &format!("{BYPASS_ACCOUNTS} AND NOT {} LIMIT 1", is_regent_account())).await?.is_none() {
         return Ok(None);
     }
     let mut session = target.connect(call).await?;

@@ -249,7 +249,7 @@ pub(crate) const MANAGED: &[&str] = &[
     "replica-exec-mode=STRICT",
     "replica-skip-errors=OFF",
     // Longer than the stalls that Regent tolerates by default, to avoid reconnects, which STOP REPLICA cannot interrupt. The
-    // agent handles a stalled connection earlier. Its `NET_TIMEOUT` must have the same value.
+    // agent handles a stalled connection earlier.
     "replica-net-timeout=8",
     "rpl-stop-replica-timeout=10",
     "performance-schema=ON",
@@ -318,5 +318,12 @@ mod tests {
     fn bind_address_always_covers_loopback() {
         assert_eq!(crate::config::bind_address("10.0.0.7"), "10.0.0.7,127.0.0.1");
         assert_eq!(crate::config::bind_address("0.0.0.0"), "0.0.0.0");
+    }
+
+    #[test]
+    fn servers_have_the_network_timeout_that_the_agent_expects() {
+        let seconds = regent_core::member::NET_TIMEOUT.as_secs();
+        assert!(MANAGED.contains(&format!("replica-net-timeout={seconds}").as_str()));
+        assert!(crate::mariadb::launch::FIXED_OPTIONS.contains(&format!("--slave-net-timeout={seconds}").as_str()));
     }
 }

@@ -17,8 +17,11 @@ const SESSIONS: &str = "SELECT id FROM performance_schema.processlist WHERE";
 const WAITS_FOR_ACK: &str = "state LIKE 'Waiting for semi-sync ACK%'";
 const WAITS_FOR_LOCK: &str = "user = 'regent' AND info LIKE 'FLUSH NO_WRITE_TO_BINLOG TABLES%'";
 /// Whether a clone runs, and no member replicates.
-const ONLY_CLONES: &str = "SELECT 1 FROM performance_schema.processlist \
-    HAVING SUM(command = 'clone') > 0 AND SUM(command LIKE 'Binlog Dump%' AND user LIKE 'regent\\_m%') = 0";
+const ONLY_CLONES: &str = concat!(
+    "SELECT 1 FROM performance_schema.processlist HAVING SUM(command = 'clone') > 0 AND SUM(command LIKE 'Binlog Dump%' AND ",
+    crate::mysql_family::is_member_account!(),
+    ") = 0"
+);
 
 /// One statement, so that it cannot stop halfway.
 const RELEASE: &str = "SET GLOBAL rpl_semi_sync_source_enabled = OFF, GLOBAL rpl_semi_sync_source_enabled = ON";

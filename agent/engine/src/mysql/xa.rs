@@ -11,8 +11,8 @@ use regent_core::EngineKind;
 use super::init_connect;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::clients;
 use crate::mysql_family::session::{Call, Session, literal};
+use crate::mysql_family::{clients, is_member_account};
 
 /// An `init_connect` that fails for all accounts but Regent's, so the server ends new client sessions. (`offline_mode` would also
 /// disconnect the replicas.) The status query recognizes this value by its prefix.
@@ -25,8 +25,12 @@ const TIME_RESERVE: Duration = Duration::from_millis(500);
 
 /// Lists the client sessions. Unlike [`clients::IS_CLIENT`], this includes killed sessions: they can resolve an XA transaction
 /// until they have ended.
-const CLIENT_SESSIONS_SQL: &str = "SELECT ID AS id FROM performance_schema.processlist \
-     WHERE USER NOT IN ('system user', 'event_scheduler', 'regent', 'regent_clone') AND USER NOT LIKE 'regent\\_m%' AND COMMAND <> 'Daemon'";
+const CLIENT_SESSIONS_SQL: &str = concat!(
+    "SELECT ID AS id FROM performance_schema.processlist \
+     WHERE USER NOT IN ('system user', 'event_scheduler', 'regent', 'regent_clone') AND COMMAND <> 'Daemon' AND NOT (",
+    is_member_account!(),
+    ")"
+);
 
 pub(super) fn reject_clients_sql() -> String {
     format!("SET GLOBAL init_connect = {}", literal(REJECT_CLIENTS))

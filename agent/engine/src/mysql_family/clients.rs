@@ -11,8 +11,11 @@ use crate::error::EngineError;
 
 /// SQL condition on the process list that selects application sessions. It spares binlog readers, which can read from a replica
 /// too.
-pub(crate) const IS_CLIENT: &str = "user NOT IN ('system user', 'event_scheduler', 'unauthenticated user', 'regent', 'regent_clone') \
-    AND user <> 'regent_check' AND user NOT LIKE 'regent\\_m%' AND command NOT LIKE 'Binlog Dump%' AND command NOT IN ('Daemon', 'Killed')";
+pub(crate) const IS_CLIENT: &str = concat!(
+    "user NOT IN ('system user', 'event_scheduler', 'unauthenticated user', 'regent', 'regent_clone', 'regent_check') AND NOT (",
+    super::is_member_account!(),
+    ") AND command NOT LIKE 'Binlog Dump%' AND command NOT IN ('Daemon', 'Killed')"
+);
 
 /// Unlike a query of MariaDB's process list, it needs no temporary file. But it returns a row for every session.
 pub(crate) const SHOW_PROCESSLIST: &str = "SHOW PROCESSLIST";

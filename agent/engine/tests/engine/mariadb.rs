@@ -194,6 +194,24 @@ async fn promoted_clone_that_never_replicated_continues_the_gtid_sequence() {
 }
 
 #[tokio::test]
+async fn replica_follows_a_promoted_clone_of_a_cluster_that_had_two_primaries() {
+    let cluster = Cluster::serving(&MARIADB, "mariadb-origins", 2).await;
+    insert(&mut cluster.client(0).await, 1).await.expect("write");
+    cluster.wait_position(1, &cluster.position(0).await).await;
+    cluster.members[0].host.kill9();
+    cluster.engine(1).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
+    insert(&mut cluster.client(1).await, 2).await.expect("write");
+    cluster.reclone(0, 1).await;
+    cluster.follow(0, 1, true).await.expect("follow");
+    cluster.members[1].host.kill9();
+    cluster.engine(0).promote(&SyncRule::none(), TIMEOUT).await.expect("promote the clone");
+    insert(&mut cluster.client(0).await, 3).await.expect("write");
+    cluster.start(1).await;
+    cluster.follow(1, 0, true).await.expect("the donor follows its clone");
+    wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM t", 3).await;
+}
+
+#[tokio::test]
 async fn switchover_keeps_every_write_and_is_refused_by_a_table_lock() {
     support::switchover::check(&MARIADB, "mariadb-switchover").await;
 }
@@ -529,4 +547,27 @@ async fn interrupted_rotation_leaves_strict_password_validation_on() {
     let (result, ()) = tokio::join!(rotation, kill);
     assert!(result.is_err());
     assert_eq!(query_int(&mut admin, "SELECT @@strict_password_validation").await, 1);
+}
+
+#[tokio::test]
+async fn fence_closes_an_account_that_is_named_like_a_member() {
+    support::lookalike_account::check(&MARIADB, "mariadb-lookalike").await;
+}
+
+#[tokio::test]
+async fn replica_ends_its_leftover_dump_thread_before_it_reconnects() {
+    let cluster = Cluster::serving(&MARIADB, "mariadb-leftover", 3).await;
+    cluster.enable_semi_sync().await;
+    cluster.freeze_receiver(1, None).await;
+    let (mut admin, threads) = (cluster.admin(0).await, "FROM information_schema.processlist WHERE command = 'Binlog Dump'");
+    let count = format!("SELECT COUNT(*) {threads} AND user = 'regent_m2'");
+    wait_for(&mut admin, &count, 0).await;
+    // A connection of m3 under m2's account stands for the one that a network stall leaves behind.
+    run(&mut cluster.admin(2).await, "STOP SLAVE; CHANGE MASTER TO MASTER_USER = 'regent_m2'; START SLAVE")
+        .await
+        .expect("connect");
+    wait_for(&mut admin, &count, 1).await;
+    let leftover = query_int(&mut admin, &format!("SELECT CAST(id AS SIGNED) {threads} AND user = 'regent_m2'")).await;
+    cluster.follow(1, 0, true).await.expect("follow");
+    wait_for(&mut admin, &format!("SELECT COUNT(*) {threads} AND id = {leftover}"), 0).await;
 }

@@ -205,3 +205,8 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 async fn deprecated_partial_restore_api_still_copies_a_table() {
     support::released::check_mysql_family(&MYSQL, Mysql::new, "mysql-released").await;
 }
+
+#[tokio::test]
+async fn fence_closes_an_account_that_is_named_like_a_member() {
+    support::lookalike_account::check(&MYSQL, "mysql-lookalike").await;
+}

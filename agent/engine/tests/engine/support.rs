@@ -16,6 +16,7 @@ pub(crate) mod consistency;
 pub(crate) mod failover;
 mod files;
 mod jobs;
+pub(crate) mod lookalike_account;
 pub(crate) mod member;
 pub(crate) mod password_reset;
 pub(crate) mod ports;
