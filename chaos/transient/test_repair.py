@@ -8,7 +8,7 @@ import time
 from contextlib import contextmanager
 
 import pytest
-from commands import error_of, run, step, wait_for, wait_for_answer
+from commands import error_of, identity, run, step, wait_for, wait_for_answer
 from host_cluster import ClusterWithBackups, open_session, started
 from machine import ENGINE
 
@@ -53,9 +53,9 @@ def test_replicas_are_recloned_after_unforeseen_applier_errors_and_remember_them
     assert f"On {name}, the applier stopped: " in events and f"On {name}, the data were recloned: " in events, events
     assert "[MemberUnreachable]" not in events, events
     replica = next(host for host in cluster.hosts if host.name == name)
-    before = (replica.volume / "data").stat().st_ino
+    before = identity(replica.volume / "data")
     cluster.ctl("reclone", name, "--force", "--yes")
-    wait_for("the clone", lambda: (replica.volume / "data").stat().st_ino != before)
+    wait_for("the clone", lambda: identity(replica.volume / "data") != before)
     cluster.wait_healthy()
     assert json.loads((replica.agent_directory / "incidents.json").read_text()) == []
 
@@ -190,14 +190,14 @@ def test_replica_with_a_corrupt_page_is_recloned(cluster):
     replica = next(host for host in cluster.hosts if host != primary)
     checksum = cluster.client(primary).sql("CHECKSUM TABLE big")
     wait_for_answer(checksum, lambda: cluster.client(replica).sql("CHECKSUM TABLE big"))
-    inode = run("stat", "--format=%i", replica.volume / "data")
+    before = identity(replica.volume / "data")
     with replica.agent(), (replica.volume / "data/app/big.ibd").open("r+b") as file:
         # Crash recovery would rebuild the pages from the redo log.
         os.kill(*cluster.servers()[replica.number - 1], signal.SIGTERM)
         wait_for("a clean shutdown", lambda: not cluster.servers()[replica.number - 1])
         for page in range(1000, 1004):
             os.pwrite(file.fileno(), b"x" * 300, page * 16384 + 2000)
-    wait_for("a reclone", lambda: run("stat", "--format=%i", replica.volume / "data") != inode, 300)
+    wait_for("a reclone", lambda: identity(replica.volume / "data") != before, 300)
     wait_for_answer(checksum, lambda: cluster.client(replica).sql("CHECKSUM TABLE big"))
     assert cluster.wait_healthy() == primary
 
@@ -208,9 +208,9 @@ def test_replicas_trust_a_primary_that_has_just_been_recloned(cluster):
         primary = cluster.wait_healthy()
         replica = next(host for host in cluster.hosts if host != primary)
         data = replica.volume / "data"
-        before = data.stat().st_ino
+        before = identity(data)
         cluster.ctl("reclone", replica.name, "--force", "--yes")
-        wait_for("the clone", lambda data=data, before=before: data.stat().st_ino != before)
+        wait_for("the clone", lambda data=data, before=before: identity(data) != before)
         cluster.wait_healthy()
         cluster.switch_over(replica)
         assert cluster.wait_healthy() == replica
