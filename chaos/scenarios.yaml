@@ -643,7 +643,7 @@ rows:
     seconds: 240
     run: regent-chaos second-site --engine $ENGINE --members 2 --witness --kills 1 --only loss
   - name: site/meeting
-    seconds: 180
+    seconds: 220
     run: regent-chaos second-site --engine $ENGINE --members 2 --witness --kills 1 --only meeting
   - name: site/restore
     seconds: 180

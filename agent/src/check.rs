@@ -24,12 +24,7 @@ pub(crate) fn run(path: &Path, service: Option<&str>) -> anyhow::Result<()> {
     check_supervisor(&config)?;
     check_as_service_users(&config, path)?;
     let mut warnings = check_server(&config)?;
-    if fs::metadata(config.exchange()).is_ok_and(|dir| dir.mode() & 0o002 != 0) {
-        warnings.push(format!(
-            "any user can write to {0}, and so request a restore: run `chmod o-rwx {0}`",
-            config.exchange().display()
-        ));
-    }
+    warnings.extend(regent_node::state::exchange::permission_warning(config.exchange()));
     println!("{}: good; member {} of {} ({})", path.display(), config.member.name, config.cluster, config.engine);
     warnings.iter().for_each(|warning| println!("warning: {warning}"));
     print_advice(&config)

@@ -79,6 +79,13 @@ def test_doctor_reports_an_open_repository(shop):
         wait_for_answer(is_open, lambda: "open to every local user" in doctor(shop), 30)
 
 
+def test_doctor_reports_an_open_exchange_directory(shop):
+    before = shop.config["exchange"].stat().st_mode
+    for mode, is_open in ((0o777, True), (before, False)):
+        shop.config["exchange"].chmod(mode)
+        wait_for_answer(is_open, lambda: "any user can write to" in doctor(shop), 30)
+
+
 @pytest.mark.engines("postgres")
 def test_root_does_not_follow_a_link_in_place_of_the_servers_socket(shop):
     (real,) = shop.first.home.glob("run/.s.PGSQL.*[0-9]")

@@ -88,9 +88,7 @@ impl Lineage {
 /// ```
 #[must_use]
 pub fn may_be_replaced(own: &ClusterState, lineage: Option<&Lineage>, remote: &[HistoryEntry]) -> bool {
-    let served = || own.history.iter().filter(|entry| !entry.member.is_source() && entry.outcome == Outcome::Served);
-    let Some(last) = served().next_back().map(|entry| entry.epoch).or_else(|| last_handed_over(own)) else { return true };
-    if lineage.is_some_and(|lineage| lineage.served >= last) {
+    if !may_hold_own_writes(own, lineage) {
         return true;
     }
     let Some(cutover) = last_cutover(remote).filter(|cutover| cutover.reason != PromotionReason::Forced) else { return false };
@@ -100,13 +98,23 @@ pub fn may_be_replaced(own: &ClusterState, lineage: Option<&Lineage>, remote: &[
     let fenced = own.history.iter().rfind(|entry| entry.member.is_source() && entry.former != Some(entry.member));
     let fenced = fenced.map_or(u64::MAX, |entry| entry.at_ms);
     let came_back = |since: u64| remote.iter().any(|entry| (since + 1..fenced).contains(&entry.at_ms));
-    !served().any(|entry| entry.at_ms > cutover.at_ms && came_back(entry.at_ms))
+    !served(own).any(|entry| entry.at_ms > cutover.at_ms && came_back(entry.at_ms))
+}
+
+/// Whether the cluster `own` has had a primary since its member, whose data have `lineage`, last replicated from the other site.
+#[must_use]
+pub fn may_hold_own_writes(own: &ClusterState, lineage: Option<&Lineage>) -> bool {
+    let last = served(own).next_back().map(|entry| entry.epoch).or_else(|| last_handed_over(own));
+    last.is_some_and(|last| lineage.is_none_or(|lineage| lineage.served < last))
+}
+
+fn served(own: &ClusterState) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
+    own.history.iter().filter(|entry| !entry.member.is_source() && entry.outcome == Outcome::Served)
 }
 
 /// The epoch that the last handover ended. Refused handovers can push that epoch's promotion out of the bounded history.
 fn last_handed_over(own: &ClusterState) -> Option<Epoch> {
-    let is_handover = |entry: &&HistoryEntry| entry.member.is_source() && entry.former.is_some_and(|former| !former.is_source());
-    own.history.iter().rfind(is_handover).map(|entry| Epoch(entry.epoch.0.saturating_sub(1)))
+    own.history.iter().rfind(|entry| entry.is_handover()).map(|entry| Epoch(entry.epoch.0.saturating_sub(1)))
 }
 
 #[cfg(test)]

@@ -243,6 +243,8 @@ reasons! {
         "Wait. If no replica has it, a gap is reported and a base backup follows.";
     LossUnknown: "A failover may have lost writes, and the former primary's last position is unknown.",
         "Compare the data with the applications' records.";
+    NeverFollowedSite: "A standby member has not replicated since its site was active.",
+        "Promote another member.";
 }
 
 impl Reason {

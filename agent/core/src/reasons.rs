@@ -79,6 +79,12 @@ impl MemberView {
         Reasons::parse(&self.why_not)
     }
 
+    /// Whether it is healthy, except that it still closes the sessions that it had as primary.
+    #[must_use]
+    pub fn only_drains(&self) -> bool {
+        self.draining && self.why_not.starts_with("draining")
+    }
+
     /// The reason that `why_not` names first.
     #[must_use]
     pub(crate) fn main_problem(&self) -> Option<Reason> {

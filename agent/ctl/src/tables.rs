@@ -115,6 +115,8 @@ pub(crate) fn history(view: &ClusterView) -> String {
 
 pub(crate) fn loss(entry: &HistoryEntry, view: &ClusterView) -> String {
     match (entry.lost, entry.has_uncounted_loss()) {
+        // Only the other site knows whether it has this site's last writes.
+        (0, false) if entry.is_handover() => "see the other site".to_owned(),
         (0, false) => "0".to_owned(),
         (0, true) => "unknown".to_owned(),
         (lost, false) => format_log_amount(lost, view),
@@ -357,8 +359,9 @@ mod tests {
             serde_json::from_value(fields).unwrap()
         };
         let [unknown, skipped] = [Reason::LossUnknown, Reason::TransactionSkipped].map(|reason| entry(reason.tag("x")));
-        let shown = [unknown, skipped, entry(String::new())].map(|entry| loss(&entry, &ClusterView::default()));
-        assert_eq!(shown, ["unknown", "unknown", "0"]);
+        let handover = HistoryEntry { member: MemberId::SOURCE, former: Some(MemberId(1)), ..entry(String::new()) };
+        let shown = [unknown, skipped, handover, entry(String::new())].map(|entry| loss(&entry, &ClusterView::default()));
+        assert_eq!(shown, ["unknown", "unknown", "see the other site", "0"]);
     }
 
     fn synchronous_replica() -> MemberView {

@@ -4,6 +4,7 @@ pub(crate) mod archive_flush;
 pub(crate) mod backup;
 pub(crate) mod cdc;
 pub(crate) mod drill;
+pub(crate) mod exchange_check;
 mod log_purge;
 pub(crate) mod log_readers;
 pub(crate) mod log_retention;

@@ -73,6 +73,7 @@ pub(crate) struct Shared {
     pub(crate) log_readers: watch::Sender<crate::data::log_readers::Sightings>,
     /// Names the consumer whose logs fill the volume.
     pub(crate) purge_warning: watch::Sender<Option<String>>,
+    pub(crate) exchange_warning: watch::Sender<Option<String>>,
     /// See [`regent_engine::traits::Health::schema_hazards`].
     pub(crate) schema_hazards: watch::Sender<Vec<String>>,
     /// Set if the server is older than its data, and no reclone will fix that.

@@ -31,7 +31,6 @@ use regent_core::state::{Command, Phase};
 use regent_core::{ClusterState, Epoch, MemberId};
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{EngineError, ExternalServer, Fault};
-use regent_node::clock::wall_ms;
 use regent_node::external::ExternalPrimary;
 use regent_node::external::site::Site;
 use tokio::sync::{Mutex, oneshot};
@@ -55,8 +54,6 @@ pub(crate) struct Standby {
     engine: Arc<dyn DatabaseEngine>,
     /// The cached connection, and its address.
     source: RwLock<Option<(String, Arc<dyn ExternalServer>)>>,
-    /// Unix time of this agent's start.
-    started_ms: u64,
     /// Held while fencing or unfencing. While the outcome of a Raft proposal to end the external primary's epoch is unknown, it
     /// contains the Raft term and that epoch.
     fence_lock: Mutex<Option<(u64, Epoch)>>,
@@ -78,8 +75,7 @@ impl Standby {
     pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>) -> Option<Arc<Self>> {
         let external = shared.external.as_ref()?;
         let (shared, engine, is_site) = (Arc::clone(shared), Arc::clone(engine), external.site.is_some());
-        let this =
-            Arc::new(Self { shared, engine, source: RwLock::default(), started_ms: wall_ms(), fence_lock: Mutex::default() });
+        let this = Arc::new(Self { shared, engine, source: RwLock::default(), fence_lock: Mutex::default() });
         crate::task::spawn(Arc::clone(&this).run());
         if is_site {
             crate::task::spawn(Arc::clone(&this).track_site_servers());
@@ -143,11 +139,6 @@ impl Standby {
         *self.source.write().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    fn cluster_id(&self) -> String {
-        let state = self.shared.state();
-        state.created.as_ref().map(|created| created.cluster_id.clone()).unwrap_or_default()
-    }
-
     async fn run(self: Arc<Self>) {
         let mut setup = SourceSetup::default();
         let mut fence_checked_at = None;
@@ -155,12 +146,7 @@ impl Standby {
             let state = self.shared.state();
             sleep(state.settings.renew_interval().min(PROBE_TIMEOUT)).await;
             let is_leader = self.shared.consensus().leadership().borrow().is_leader;
-            // After a restart of this whole site, the state still names the former primary until the failover, so also require
-            // `serving`. The former primary must not fence the other site, which may have accepted writes meanwhile. Whether it
-            // did is known only after the next promotion here.
-            let is_primary = self.shared.serving.load(Ordering::Relaxed)
-                && state.is_primary_in(self.shared.me, state.epoch)
-                && state.phase_of(state.epoch) == Some(&Phase::Serving);
+            let is_primary = is_serving_primary(&self.shared, &state);
             if !is_leader {
                 setup.last_failure = None;
             }
@@ -168,14 +154,14 @@ impl Standby {
             if !state.is_standby() {
                 setup.granted_members.clear();
             }
-            if !is_primary && let Some(external) = &self.shared.external {
+            if let Some(external) = self.shared.external.as_ref().filter(|external| !is_primary && !external.is_site()) {
                 external.warn(None);
             }
             if is_leader && state.is_standby() {
                 let report = self.report(&state, &mut setup).await;
                 self.send_report(report).await;
-            } else if is_primary && (state.was_standby() || self.site().is_some()) {
-                let pause = if state.is_source_lost() || self.site().is_some() { PROBE_TIMEOUT } else { FENCE_CHECK_INTERVAL };
+            } else if is_primary && state.was_standby() && self.site().is_none() {
+                let pause = if state.is_source_lost() { PROBE_TIMEOUT } else { FENCE_CHECK_INTERVAL };
                 if fence_checked_at.is_none_or(|at: Instant| at.elapsed() > pause) {
                     fence_checked_at = Some(Instant::now());
                     self.check_fenced(&state).await;
@@ -188,12 +174,6 @@ impl Standby {
     fn with_raft_term(&self, epoch: Epoch) -> Option<(u64, Epoch)> {
         let term = self.shared.consensus().leadership().borrow().term;
         Some((term, epoch))
-    }
-
-    /// Records that both clusters agree on which of them accepts writes.
-    async fn confirm_site_roles(&self, epoch: Epoch) {
-        // After a failure, the next poll retries.
-        let _best_effort = self.shared.consensus().propose(Command::Settle { epoch }, PROPOSE_TIMEOUT).await;
     }
 
     /// Reports to the coordinator on behalf of the external primary.
@@ -216,4 +196,23 @@ impl Standby {
             demoting: false,
         }
     }
+}
+
+fn cluster_id(state: &ClusterState) -> String {
+    state.created.as_ref().map(|created| created.cluster_id.clone()).unwrap_or_default()
+}
+
+/// After a restart of this whole site, the state still names the former primary until the failover, so this also requires
+/// `serving`. The former primary must not fence the other site, which may have accepted writes meanwhile. Whether it did is known
+/// only after the next promotion here.
+fn is_serving_primary(shared: &Shared, state: &ClusterState) -> bool {
+    shared.serving.load(Ordering::Relaxed)
+        && state.is_primary_in(shared.me, state.epoch)
+        && state.phase_of(state.epoch) == Some(&Phase::Serving)
+}
+
+/// Records that both clusters agree on which of them accepts writes.
+async fn confirm_site_roles(shared: &Shared, epoch: Epoch) {
+    // After a failure, the next poll retries.
+    let _best_effort = shared.consensus().propose(Command::Settle { epoch }, PROPOSE_TIMEOUT).await;
 }

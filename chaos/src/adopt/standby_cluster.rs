@@ -150,7 +150,8 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
         Some(Stage::Meeting) => {
             writers.stop().await?;
             check_split_brain(second, first, &log).await?;
-            start_together(second, first, &log).await
+            start_together(second, first, &log).await?;
+            fence_before_promotion(first, second, &log).await
         }
         Some(Stage::Restore) => {
             writers.stop().await?;
@@ -214,20 +215,7 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
     log(&format!("the site that served was lost, and the other one serves after {:.1} s", lost_at.elapsed().as_secs_f64()));
     let repairs = repair_counts(old)?;
     start_all_members(old)?;
-    let diverged = |member: &&MemberView| member.why_not.contains("regentctl reclone");
-    let is_settled = |view: &ClusterView| {
-        is_replicating_standby(view, old.database_members().count() - view.members.iter().filter(diverged).count())
-    };
-    let view = old.wait_until("each member of the lost site follows, or keeps its data", HEALTH_TIMEOUT, is_settled).await?;
-    check_no_promotion_since(&view, epoch)?;
-    ensure!(repair_counts(old)? == repairs, "unreplicated writes were discarded without a command");
-    for member in view.members.iter().filter(diverged) {
-        let reclone = regentctl(old, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
-        ensure!(reclone.status.success(), "regentctl reclone {}: {}", member.id, output_text(&reclone));
-        log(&format!("{} kept its unreplicated writes until `regentctl reclone`", member.id));
-    }
-    old.wait_until("the lost site follows", HEALTH_TIMEOUT, |view| is_replicating_standby(view, old.database_members().count()))
-        .await?;
+    rejoin_as_standby(old, epoch, &repairs, log).await?;
     new.wait_healthy(HEALTH_TIMEOUT).await?;
     let ledger = writers.stop().await?;
     let db = Connector::application(new, router_ports(new)[0]);
@@ -237,6 +225,24 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
         ledger.acknowledged.len()
     ));
     wait_same_rows(new, old).await
+}
+
+/// Waits until the lost site `old` is fenced, and reclones its diverged members. `epoch` and `repairs` are from before its return.
+async fn rejoin_as_standby(old: &Cluster, epoch: Epoch, repairs: &BTreeMap<MemberId, usize>, log: &impl Fn(&str)) -> Result<()> {
+    let diverged = |member: &&MemberView| member.why_not.contains("regentctl reclone");
+    let is_settled = |view: &ClusterView| {
+        is_replicating_standby(view, old.database_members().count() - view.members.iter().filter(diverged).count())
+    };
+    let view = old.wait_until("each member of the lost site follows, or keeps its data", HEALTH_TIMEOUT, is_settled).await?;
+    check_no_promotion_since(&view, epoch)?;
+    ensure!(repair_counts(old)? == *repairs, "unreplicated writes were discarded without a command");
+    for member in view.members.iter().filter(diverged) {
+        let reclone = regentctl(old, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
+        ensure!(reclone.status.success(), "regentctl reclone {}: {}", member.id, output_text(&reclone));
+        log(&format!("{} kept its unreplicated writes until `regentctl reclone`", member.id));
+    }
+    let follows = |view: &ClusterView| is_replicating_standby(view, old.database_members().count());
+    old.wait_until("the lost site follows", HEALTH_TIMEOUT, follows).await.map(drop)
 }
 
 /// How often each member has been recloned or rewound.
@@ -316,12 +322,35 @@ async fn start_together(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Re
     retry_regentctl(new, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
     insert_row(new, 1003).await?;
     stop_all_members(new)?;
+    let repairs = repair_counts(old)?;
     start_all_members(new)?;
     start_all_members(old)?;
-    let is_standby = |view: &ClusterView| view.primary.is_some_and(MemberId::is_source);
-    check_no_promotion_since(&old.wait_until("the lost site is fenced", HEALTH_TIMEOUT, is_standby).await?, epoch)?;
+    rejoin_as_standby(old, epoch, &repairs, log).await?;
     new.wait_healthy(HEALTH_TIMEOUT).await?;
     log("both sites started together, and only the survivor accepts writes");
+    Ok(())
+}
+
+/// The lost site `old` has no `source`, so it gets a primary while the restarted survivor `new` has none yet.
+async fn fence_before_promotion(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<()> {
+    stop_all_members(old)?;
+    edit_configs(old, |settings| settings["move_in"] = json!(null))?;
+    retry_regentctl(new, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
+    new.wait_healthy(HEALTH_TIMEOUT).await?;
+    retry_regentctl(new, "pause", &["pause"]).await?;
+    stop_all_members(new)?;
+    start_all_members(new)?;
+    new.wait_until("the survivor has a Raft leader", HEALTH_TIMEOUT, |view| view.leader.is_some()).await?;
+    let epoch = new.view().await?.epoch;
+    start_all_members(old)?;
+    old.wait_healthy(HEALTH_TIMEOUT).await?;
+    // Longer than an agent needs to see that primary.
+    tokio::time::sleep(LOSS_WINDOW).await;
+    retry_regentctl(new, "resume", &["resume"]).await?;
+    let serves = |view: &ClusterView| view.epoch > epoch && view.members.iter().any(|member| member.writable);
+    new.wait_until("the survivor accepts writes", HEALTH_TIMEOUT, serves).await?;
+    ensure!(old.view().await?.primary.is_some_and(MemberId::is_source), "both sites had a primary");
+    log("the survivor fenced the lost site before it accepted writes");
     Ok(())
 }
 

@@ -25,6 +25,10 @@ pub enum SiteCheck {
 pub(super) enum Obstacle {
     Unknown,
     Superseded,
+    /// The site that was declared lost accepts writes. The leader's agent fences it once a member is selected here.
+    Unfenced {
+        address: String,
+    },
     SplitBrain {
         address: String,
     },
@@ -48,7 +52,7 @@ impl Coordinator {
         }
         let mut promoted = ClusterState::clone(&self.state);
         promoted.apply(Command::Appoint(promotion.clone()));
-        self.obstacle_in(&promoted)
+        self.obstacle_in(&promoted).filter(|obstacle| !matches!(obstacle, Obstacle::Unfenced { .. }))
     }
 
     /// Why the selected primary of `state` must not start to accept writes.
@@ -64,6 +68,7 @@ impl Coordinator {
         }
         let address = serving_primary(&site.view).filter(|primary| primary.writable)?.database_address.clone();
         match site.verdict(state, started_ms, self.wall_ms) {
+            Verdict::Fence => Some(Obstacle::Unfenced { address }),
             Verdict::SplitBrain if state.is_source_lost() => Some(Obstacle::SplitBrain { address }),
             Verdict::StepDown => Some(Obstacle::ServedMeanwhile { address, cluster_id: site.view.cluster_id.clone() }),
             _ => None,
@@ -77,6 +82,9 @@ impl Coordinator {
                 "the other site has replaced this one, so no member is promoted: wait until it has fenced this site, or stop its \
                  services",
             ),
+            Obstacle::Unfenced { address } => Reason::SiteSplitBrain.tag(format!(
+                "{address} of the lost site accepts writes, so no member is promoted until it is fenced: if this lasts, stop that site"
+            )),
             Obstacle::SplitBrain { address } => Reason::SiteSplitBrain.tag(format!(
                 "{address} of the lost site accepts writes, so no member is promoted: restart all services of the site to give up"
             )),

@@ -208,6 +208,8 @@ impl Coordinator {
     /// committed the promotion after that request, so no further quorum check is needed.
     pub(super) fn send_promote(&mut self, now: Clocks, member: MemberId, epoch: Epoch, request: Option<(u64, u64, Nonce)>) {
         if let Some(obstacle) = self.obstacle_in(&self.state) {
+            // The member is not to blame for this wait, so its deadline starts afterwards.
+            self.promoted_at = Some((epoch, now));
             return self.yield_to_other_site(obstacle);
         }
         let grant = request.filter(|(_, _, nonce)| self.grantor.may_grant(epoch, *nonce, now)).map(|(_, request, nonce)| {

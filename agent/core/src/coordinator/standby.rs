@@ -212,25 +212,33 @@ impl Coordinator {
         let info = |id: &MemberId| self.state.members.get(id);
         let is_eligible = |id: &MemberId| info(id).is_some_and(|info| !info.tags.nofailover) && !self.state.retiring.contains(id);
         let priority = |id: &MemberId| info(id).map_or(0, |info| info.tags.priority);
-        // A diverged member's own writes add to its position, so first compare what each lacks of the source's.
+        let has_followed = |id: &MemberId| {
+            !forced || self.reports.get(id).is_none_or(|last| last.warning_of(Reason::NeverFollowedSite).is_none())
+        };
+        // A diverged member's own writes add to its position, so first compare what each lacks of the source's. If that
+        // is unknown, a member that has replicated from the source is the safer choice.
         let missing = |position: &Position| self.primary_position().and_then(|source| position.missing_from(source));
-        let progress = |position: &Position| (missing(position).map(Reverse), position.timeline(), position.amount());
+        let progress = |id: &MemberId, position: &Position| {
+            (missing(position).map(Reverse), has_followed(id), position.timeline(), position.amount())
+        };
         let successor = candidates
             .iter()
             .filter(|(id, candidate)| candidate.unfit.is_none() && is_eligible(id) && to.is_none_or(|to| to == **id))
-            .max_by_key(|(id, candidate)| (progress(&candidate.position), !candidate.outruns, priority(id), Reverse(**id)));
+            .max_by_key(|(id, candidate)| (progress(id, &candidate.position), !candidate.outruns, priority(id), Reverse(**id)));
         // Only a forced cutover can pass over a member with more data. Otherwise each candidate has the final position.
         let awaits_others = self.awaits_answers(now) && ((forced && to.is_none()) || successor.is_none() || waited < ORDER_RETRY);
         // A forced cutover without a named target waits for a more advanced member that is still applying transactions. After a
         // timeout, that member is marked ineligible.
-        let applier_is_ahead = |position: &Position| {
+        let applier_is_ahead = |best: MemberId, position: &Position| {
             let mut appliers =
                 candidates.iter().filter(|(id, candidate)| is_eligible(id) && candidate.unfit == Some(Ineligible::Applies));
-            forced && to.is_none() && appliers.any(|(_, candidate)| progress(&candidate.position) > progress(position))
+            forced
+                && to.is_none()
+                && appliers.any(|(id, candidate)| progress(id, &candidate.position) > progress(&best, position))
         };
         match successor.map(|(id, candidate)| (*id, candidate.position.clone())) {
             Some(_) if awaits_others => {}
-            Some((_, position)) if applier_is_ahead(&position) => {
+            Some((best, position)) if applier_is_ahead(best, &position) => {
                 "cutover: the most advanced member is still applying transactions".clone_into(&mut self.status);
             }
             Some((successor, position)) => {

@@ -69,6 +69,10 @@ impl OtherSite {
         if declared_lost && !is_standby && view.problems().has(Reason::SiteSuperseded) && !self.is_foreign() {
             return Verdict::Fence;
         }
+        // The operator must learn of this before a failover waits for it.
+        if self.has_replaced(state) {
+            return Verdict::Superseded;
+        }
         let Some(primary) = serving_primary(&view) else {
             return if declared_lost && self.is_from_leader && is_standby { Verdict::Settle } else { Verdict::Idle };
         };

@@ -174,6 +174,14 @@ impl ClusterState {
     }
 }
 
+impl HistoryEntry {
+    /// Whether this cluster became the standby of another site.
+    #[must_use]
+    pub fn is_handover(&self) -> bool {
+        self.member.is_source() && self.former.is_some_and(|former| !former.is_source())
+    }
+}
+
 /// The latest promotion of a member in place of an external primary.
 #[must_use]
 pub fn last_cutover<'a>(history: impl IntoIterator<Item = &'a HistoryEntry>) -> Option<&'a HistoryEntry> {

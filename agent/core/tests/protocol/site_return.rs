@@ -227,12 +227,25 @@ fn replaced_site_waits_for_a_survivor_that_is_starting_too() {
 }
 
 #[test]
-fn survivor_fences_a_lost_site_that_started_with_it_and_was_promoted_first() {
-    let mut site = Site::new(promoted_site(), CAUGHT_UP);
-    assert_eq!(site.run(), End::OrderedToWrite);
+fn survivor_is_promoted_only_after_it_has_fenced_a_lost_site_that_started_with_it() {
     let mut lost = other_site(MemberId(101), PromotionReason::Restart);
     lost.view.history[0].at_ms = RETURNED_MS - 500;
-    assert_eq!(lost.verdict(&site.state, RETURNED_MS - 1000, RETURNED_MS + 5000), Verdict::Fence);
+    let started_ms = RETURNED_MS - 1000;
+    let mut site =
+        Site { other: SiteCheck::Answered(Arc::new(lost.clone()), started_ms), ..Site::new(promoted_site(), CAUGHT_UP) };
+    let selected = site.state.epoch.next();
+    assert_eq!((site.run(), site.state.epoch), (End::Waits, selected));
+    assert_eq!(lost.verdict(&site.state, started_ms, RETURNED_MS + 20_000), Verdict::Fence);
+    lost.view.primary = Some(MemberId::SOURCE);
+    site.other = answered(lost);
+    assert_eq!((site.run(), site.state.epoch), (End::OrderedToWrite, selected));
+}
+
+#[test]
+fn primary_warns_of_a_site_for_which_its_failover_would_wait() {
+    let mut alone = OtherSite { is_from_leader: false, ..survivor() };
+    alone.view.phase = Some(Phase::Appointed);
+    assert_eq!(alone.verdict(&active_site(), 0, RETURNED_MS), Verdict::Superseded);
 }
 
 #[test]

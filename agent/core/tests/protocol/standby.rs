@@ -560,6 +560,20 @@ fn forced_cutover_prefers_a_member_that_replicated_to_a_diverged_one() {
 }
 
 #[test]
+fn forced_cutover_without_the_source_position_passes_over_a_member_that_never_followed() {
+    let (mut coordinator, _, outputs) = force_cutover(standby(), None, None);
+    let Some((_, Order::Freeze { ballot, epoch, .. })) = orders(&outputs).pop() else { panic!("{outputs:?}") };
+    let warnings = vec![regent_core::Reason::NeverFollowedSite.tag("stranded")];
+    let mut outputs = coordinator.step(clock_at(4), renew_input(A, Report { warnings, ..report(A, 100, false) }));
+    for (from, count) in [(A, 100), (B, 7), (C, 8)] {
+        let answer = position_answer(ballot, epoch, count);
+        outputs.extend(coordinator.step(clock_at(5), Input::Answered { from, ballot, answer }));
+    }
+    let Some((_, Command::Appoint(decision))) = first_proposal(&outputs) else { panic!("{outputs:?}") };
+    assert_eq!(decision.member, C);
+}
+
+#[test]
 fn site_of_one_server_accepts_a_planned_handover() {
     let mut state = crate::support::serving_cluster();
     state.members.retain(|id, _| *id == A);

@@ -19,6 +19,14 @@ const LEGACY_FILES: [&str; 3] = ["backup.json", "restore-wish.json", "restore-to
 pub const PROGRESS_FILE: &str = "restore-step.json";
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
+/// The warning to show if every local user can write to the exchange directory `dir`. Blocking I/O.
+#[must_use]
+pub fn permission_warning(dir: &Path) -> Option<String> {
+    fs::metadata(dir)
+        .is_ok_and(|found| found.permissions().mode() & 0o002 != 0)
+        .then(|| format!("any user can write to {0}, and so request a restore: run `chmod o-rwx {0}`", dir.display()))
+}
+
 /// Creates the exchange directory in `agent_dir`, and copies the legacy files into it.
 pub fn create(agent_dir: &Path) -> io::Result<()> {
     let (dir, temp) = (agent_dir.join(FOLDER), agent_dir.join("exchange.part"));

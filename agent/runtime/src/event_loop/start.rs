@@ -203,6 +203,10 @@ async fn run_agent(
     let outage = super::outage::OutageLog::open(&config.directory, &mut member);
     let (dead_man_tx, requests) = mpsc::channel(64);
     crate::task::spawn(super::execute::drive_dead_man_switch(Arc::clone(&shared), requests));
+    // A pod has no other users.
+    if in_pod.is_none() {
+        crate::task::spawn(crate::data::exchange_check::watch(Arc::clone(&shared)));
+    }
     let kube = in_pod.map(|in_pod| KubernetesReporter::start(in_pod, &shared, &config.directory, &registry)).transpose()?;
     let runtime = Runtime {
         shared: Arc::clone(&shared),
@@ -310,6 +314,7 @@ fn new_shared(
         incidents: crate::server::incidents::Incidents::load(&config.directory),
         log_readers: watch::Sender::default(),
         purge_warning: watch::Sender::default(),
+        exchange_warning: watch::Sender::default(),
         schema_hazards: watch::Sender::default(),
         downgrade_warning: watch::Sender::default(),
         unreachable_reason: watch::Sender::default(),

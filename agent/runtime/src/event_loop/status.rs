@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use regent_core::compat::UNREACHABLE;
+use regent_core::coordinator::SiteCheck;
+use regent_core::lineage::may_hold_own_writes;
 use regent_core::member::Record;
 use regent_core::message::{Report, Role, ServerStatus};
 use regent_core::power_fencing::{FencingState, FencingStatus};
@@ -62,6 +64,7 @@ impl Runtime {
         report.warnings.extend(self.shared.db_tls.warnings());
         report.warnings.extend(self.shared.downgrade_warning.borrow().clone());
         report.warnings.extend(self.shared.purge_warning.borrow().clone());
+        report.warnings.extend(self.shared.exchange_warning.borrow().clone());
         report.warnings.extend(self.shared.schema_hazards.borrow().iter().filter(|_| self.member.is_serving()).cloned());
         let unapplied = crate::server::unapplied::warnings(&self.shared, report, self.member.record());
         report.warnings.extend(unapplied);
@@ -69,9 +72,20 @@ impl Runtime {
         report.warnings.extend(regent_node::pod::ownership::warning(&self.shared.agent_dir));
         report.warnings.extend(self.shared.client_rules.warning(self.member.state(), self.member.is_serving()));
         report.warnings.extend(self.shared.external.as_ref().and_then(regent_node::external::ExternalPrimary::warnings));
+        report.warnings.extend(self.never_followed_warning().filter(|_| report.position.is_some()));
         report.warnings.extend(self.shared.migration.warning());
         report.warnings.extend(self.shared.operations.warnings());
         report.warnings.extend(self.shared.fencing.borrow().status.warnings());
+    }
+
+    /// Keeps `cutover --lost` from preferring a member that has none of the lost site's writes, and may have diverged. While that
+    /// site answers, the member follows it or reports why it cannot.
+    fn never_followed_warning(&self) -> Option<String> {
+        let (state, external) = (self.member.state(), self.shared.external.as_ref().filter(|external| external.is_site())?);
+        let is_site_down = state.is_standby() && matches!(*self.other_site.borrow(), SiteCheck::Absent);
+        let lineage = external.lineage().filter(|lineage| !lineage.given_up);
+        (is_site_down && may_hold_own_writes(state, lineage.as_ref()))
+            .then(|| Reason::NeverFollowedSite.tag("this member has none of the writes that the other site took after this one"))
     }
 
     pub(crate) fn member_view(&self, now: Clocks) -> MemberView {
@@ -458,5 +472,14 @@ mod tests {
         };
         assert_eq!(warnings_at(100), [""; 0]);
         assert!(warnings_at(-300_000).iter().any(|text| text.contains("m2 is 300 s behind")));
+    }
+
+    #[test]
+    fn only_a_member_without_a_problem_counts_as_merely_draining() {
+        let only_drains = |trouble: &str| {
+            let report = Report { role: Role::Detached, draining: true, trouble: trouble.to_owned(), ..Report::default() };
+            view_from_report(MemberId(2), &report, &ClusterState::default(), None).only_drains()
+        };
+        assert_eq!(["", "follow: it may hold acknowledged writes"].map(only_drains), [true, false]);
     }
 }

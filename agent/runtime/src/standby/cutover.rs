@@ -11,7 +11,7 @@ use regent_engine::{EngineError, Fault, Permit};
 use regent_node::external::ExternalPrimary;
 
 use super::permit::EpochPermit;
-use super::{ANNOUNCE_TIMEOUT, PROPOSE_TIMEOUT, Standby};
+use super::{ANNOUNCE_TIMEOUT, PROPOSE_TIMEOUT, Standby, cluster_id};
 use crate::event_loop::Event;
 
 /// The timeout for fencing or unfencing. The coordinator on the Raft leader waits a little longer.
@@ -43,7 +43,7 @@ impl Standby {
         let Some((_, site)) = self.site() else {
             return self.source()?.block_source_writes(permit, self.shared.deadline(FENCE_TIMEOUT)).await;
         };
-        let handed_over = site.demote(&self.cluster_id(), permit).await;
+        let handed_over = site.demote(&cluster_id(&self.shared.state()), permit).await;
         handed_over.map(|to| to.held).map_err(|error| refusal_error("fence the other site", &error))
     }
 
@@ -51,7 +51,9 @@ impl Standby {
         let Some((_, site)) = self.site() else {
             return self.source()?.unblock_source_writes(permit, self.shared.deadline(FENCE_TIMEOUT)).await;
         };
-        site.undo_demote(&self.cluster_id(), permit).await.map_err(|error| refusal_error("unfence the other site", &error))
+        site.undo_demote(&cluster_id(&self.shared.state()), permit)
+            .await
+            .map_err(|error| refusal_error("unfence the other site", &error))
     }
 
     async fn demote(&self, epoch: Epoch) -> Option<Answer> {
@@ -74,7 +76,7 @@ impl Standby {
         {
             tracing::debug!(%error, "The other site may take longer to stop");
         }
-        let permit = EpochPermit { shared: &self.shared, epoch };
+        let permit = EpochPermit { shared: &self.shared, primary: MemberId::SOURCE, epoch };
         tracing::info!(address = self.address(), "Fencing the external primary");
         self.announce(epoch, false).await;
         match self.stop_writes(&permit).await {

@@ -10,9 +10,10 @@ use regent_engine::Permit;
 use super::PROPOSE_TIMEOUT;
 use crate::shared::Shared;
 
-/// Permits fencing and unfencing while the external server is the primary of `epoch`.
+/// Permits the Raft leader to fence and unfence while `primary` is the primary of `epoch`.
 pub(super) struct EpochPermit<'a> {
     pub(super) shared: &'a Shared,
+    pub(super) primary: MemberId,
     pub(super) epoch: Epoch,
 }
 
@@ -28,7 +29,7 @@ impl Permit for EpochPermit<'_> {
             return false;
         }
         let state = Arc::clone(&consensus.state().borrow().state);
-        state.is_primary_in(MemberId::SOURCE, self.epoch)
+        state.is_primary_in(self.primary, self.epoch)
     }
 }
 

@@ -49,11 +49,11 @@ impl Standby {
                     // After handing writes over to the other site, do not unfence that site until it has been seen accepting
                     // writes.
                     let is_handing_over = standby::unconfirmed_hand_over(state).is_some();
-                    let is_fenced = standby::hand_over_epoch(&view, &self.cluster_id()).is_some();
+                    let is_fenced = standby::hand_over_epoch(&view, &super::cluster_id(state)).is_some();
                     self.ensure_unfenced(state, is_fenced && !is_handing_over).await;
                     let is_serving = Site::primary_in(&view).is_some();
                     if is_handing_over && is_serving && site.is_from_leader() {
-                        self.confirm_site_roles(state.epoch).await;
+                        super::confirm_site_roles(&self.shared, state.epoch).await;
                     }
                     if !is_serving {
                         report.server = ServerStatus::Unhealthy;
@@ -189,7 +189,7 @@ impl Standby {
             return;
         }
         if is_fenced {
-            let permit = EpochPermit { shared: &self.shared, epoch: primary.epoch };
+            let permit = EpochPermit { shared: &self.shared, primary: MemberId::SOURCE, epoch: primary.epoch };
             if let Err(error) = self.unfence(&permit).await {
                 tracing::error!(%error, "The external primary is fenced but should accept writes");
                 return;

@@ -96,11 +96,11 @@ pub(super) fn check_failover(facts: &Facts, view: &ClusterView) -> Verdicts {
 fn check_candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&MemberView>) -> Fact<Verdict> {
     let (is_sync, acks) = (view.sync.mode == SyncMode::Sync, view.sync.required_acks as usize);
     // A replica that must not be promoted still counts, because it can report its position.
-    let is_healthy = |one| match Health::of(one, view).promotable {
-        Answer::No(Reason::NotReady) => only_drains(one),
+    let is_healthy = |one: &MemberView| match Health::of(one, view).promotable {
+        Answer::No(Reason::NotReady) => one.only_drains(),
         promotable => matches!(promotable, Answer::Yes | Answer::No(Reason::NotACandidate)),
     };
-    replicas.retain(|one| is_connected(facts, one) && is_healthy(*one));
+    replicas.retain(|one| is_connected(facts, one) && is_healthy(one));
     // Any `needed` members of the sync set (the synchronous replicas) include one that has every acknowledged write.
     let needed = if is_sync { view.sync.members.len().saturating_sub(acks) + 1 } else { 1 };
     if replicas.len() < needed {
@@ -131,10 +131,6 @@ fn check_candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&Member
     })
 }
 
-fn only_drains(member: &MemberView) -> bool {
-    member.draining && member.problems().iter().next().is_none()
-}
-
 pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
     let own = match facts.own_view(member) {
         Ok(own) => own,
@@ -150,7 +146,7 @@ pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
     let health = facts.cluster.as_ref().map(|view| Health::of(own, view));
     let verdict = if !is_connected(facts, member) {
         failed("its agent runs, but reaches no Raft leader", "Start the other agents, and open the peer port in both directions.")
-    } else if !own.why_not.is_empty() && !only_drains(own) {
+    } else if !own.why_not.is_empty() && !own.only_drains() {
         failed(&own.why_not, remedy_for(&own.why_not, REMEDY_SEE_DOCS))
     } else if health.is_some_and(|health| health.streaming == Answer::No(Reason::ReplicaDisconnected)) {
         let message = Reason::ReplicaDisconnected.tag("not connected to the primary");

@@ -121,7 +121,7 @@ impl AgentBackend {
         if cluster.primary == Some(member) {
             return Err(ActError::Conflict(format!("{member} is the primary: switch over first")));
         }
-        if !force && (view.why_not.is_empty() || (view.draining && view.role == Role::Replica)) {
+        if !force && (view.why_not.is_empty() || view.only_drains()) {
             return Err(ActError::Conflict(format!("{member} looks healthy: use --force to reclone it anyway")));
         }
         crate::server::reclone::request(&self.shared, member, actor).await

@@ -248,7 +248,7 @@ impl AgentBackend {
 
 /// Whether a short wait can make the member a switchover's target.
 fn may_become_ready(member: &MemberView) -> bool {
-    member.server == ServerStatus::Running && !member.problems().has(Reason::DataMismatch)
+    member.server == ServerStatus::Running && !member.problems().has_any(&[Reason::DataMismatch, Reason::MemberUnreachable])
 }
 
 /// Only a forecast, because the leader chooses after it has stopped the replicas' receivers.
@@ -256,8 +256,10 @@ fn describe_successor(view: &ClusterView, to: Option<MemberId>) -> String {
     let replicas = || view.members.iter().filter(|member| Some(member.id) != view.primary && !member.id.is_source());
     // A diverged member's own writes add to its position, so a cutover first compares what each lacks of the source's.
     let is_standby = view.primary.is_some_and(MemberId::is_source);
-    let progress =
-        |member: &MemberView| member.position_amount.map(|amount| (member.lag.filter(|_| is_standby).map(Reverse), amount));
+    let progress = |member: &MemberView| {
+        let has_followed = member.warning_of(&[Reason::NeverFollowedSite]).is_none();
+        Some((member.lag.filter(|_| is_standby).map(Reverse), has_followed, member.position_amount?))
+    };
     let furthest = replicas().filter_map(progress).max();
     let best = replicas().filter(|member| furthest.is_some() && progress(member) == furthest);
     let best = best.map(|member| member.name.as_str()).collect::<Vec<_>>().join(" or ");
@@ -274,10 +276,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn switchover_does_not_wait_for_a_target_with_incorrect_rows() {
+    fn switchover_does_not_wait_for_a_target_that_is_unreachable_or_has_incorrect_rows() {
         let member =
             |reason: Reason| MemberView { server: ServerStatus::Running, why_not: reason.tag("x"), ..MemberView::default() };
-        assert_eq!([Reason::NotAdmitted, Reason::DataMismatch].map(|reason| may_become_ready(&member(reason))), [true, false]);
+        let reasons = [Reason::NotAdmitted, Reason::DataMismatch, Reason::MemberUnreachable];
+        assert_eq!(reasons.map(|reason| may_become_ready(&member(reason))), [true, false, false]);
     }
 
     #[test]
