@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::other_site::Obstacle;
 use super::replacement::{Replacement, Stage, millis};
 use super::{Coordinator, Output};
 use crate::Reason;
@@ -208,8 +209,10 @@ impl Coordinator {
     /// committed the promotion after that request, so no further quorum check is needed.
     pub(super) fn send_promote(&mut self, now: Clocks, member: MemberId, epoch: Epoch, request: Option<(u64, u64, Nonce)>) {
         if let Some(obstacle) = self.obstacle_in(&self.state) {
-            // The member is not to blame for this wait, so its deadline starts afterwards.
-            self.promoted_at = Some((epoch, now));
+            // The member's deadline starts after the fence. With any other obstacle it runs on, and its end allows a handover.
+            if matches!(obstacle, Obstacle::Unfenced { .. }) {
+                self.promoted_at = Some((epoch, now));
+            }
             return self.yield_to_other_site(obstacle);
         }
         let grant = request.filter(|(_, _, nonce)| self.grantor.may_grant(epoch, *nonce, now)).map(|(_, request, nonce)| {

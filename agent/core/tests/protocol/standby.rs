@@ -561,10 +561,16 @@ fn forced_cutover_prefers_a_member_that_replicated_to_a_diverged_one() {
 
 #[test]
 fn forced_cutover_without_the_source_position_passes_over_a_member_that_never_followed() {
-    let (mut coordinator, _, outputs) = force_cutover(standby(), None, None);
+    let mut state = standby();
+    let mut coordinator = Coordinator::new(A, 1, Arc::new(state.clone()), clock_at(0));
+    let stranded = Report { warnings: vec![regent_core::Reason::NeverFollowedSite.tag("stranded")], ..report(A, 100, false) };
+    let down = Report { server: ServerStatus::Stopped, position: None, ..report(SOURCE, 0, false) };
+    for (id, report) in [(A, stranded), (B, report(B, 7, false)), (C, report(C, 8, false)), (SOURCE, down)] {
+        coordinator.step(clock_at(1), renew_input(id, Report { receiver: None, ..report }));
+    }
+    state.apply(Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: true, reason: "lost".to_owned() });
+    let mut outputs = coordinator.step(clock_at(2), Input::State(Arc::new(state)));
     let Some((_, Order::Freeze { ballot, epoch, .. })) = orders(&outputs).pop() else { panic!("{outputs:?}") };
-    let warnings = vec![regent_core::Reason::NeverFollowedSite.tag("stranded")];
-    let mut outputs = coordinator.step(clock_at(4), renew_input(A, Report { warnings, ..report(A, 100, false) }));
     for (from, count) in [(A, 100), (B, 7), (C, 8)] {
         let answer = position_answer(ballot, epoch, count);
         outputs.extend(coordinator.step(clock_at(5), Input::Answered { from, ballot, answer }));
