@@ -8,7 +8,7 @@ import time
 from contextlib import contextmanager
 
 import pytest
-from commands import error_of, identity, run, step, wait_for, wait_for_answer
+from commands import error_of, identity, step, wait_for, wait_for_answer
 from host_cluster import ClusterWithBackups, open_session, started
 from machine import ENGINE
 
