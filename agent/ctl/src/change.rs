@@ -356,7 +356,9 @@ fn unexpected_outcome(
     if entry.outcome == Outcome::GivenUp {
         return Some(format!("the {action} was aborted: {reason}"));
     }
-    let rolled_back = entry.former == Some(entry.member) || Some(entry.member) == before.primary;
+    // `entry.former` would not do: a target whose first promotion has failed replaces itself.
+    let last_served = view.history.iter().rfind(|earlier| earlier.epoch < entry.epoch && earlier.outcome == Outcome::Served);
+    let rolled_back = last_served.is_some_and(|last| last.member == entry.member) || Some(entry.member) == before.primary;
     if rolled_back && before.primary.is_some() {
         return Some(format!("the {action} was rolled back: {primary} is primary again; {reason}"));
     }
@@ -382,8 +384,9 @@ async fn wait_for_promotion(
             let is_aborted = |entry: &HistoryEntry| entry.outcome == Outcome::GivenUp && !before.history.contains(entry);
             let newest = view.history.iter().rev().find(|entry| entry.epoch > before.epoch || is_aborted(entry));
             match newest {
-                Some(entry) if matches!(entry.outcome, Outcome::Served | Outcome::GivenUp) => {
-                    return Ok((view.clone(), entry.clone()));
+                Some(entry) if entry.outcome == Outcome::GivenUp => return Ok((view.clone(), entry.clone())),
+                Some(entry) if entry.outcome == Outcome::Served => {
+                    return Ok((view.clone(), completed_switchover(before, &view).unwrap_or(entry).clone()));
                 }
                 None if in_progress && view.switchover.is_none() => {
                     return Err(Failure::Refused(format!("the {action} was aborted: {}", view.status)));
@@ -398,6 +401,12 @@ async fn wait_for_promotion(
     Err(Failure::OutcomeUnknown(format!(
         "the {action} did not finish within {timeout:?}: {last_status}: follow it with 'regentctl watch'"
     )))
+}
+
+/// The switchover since `before`, if its target has served. A failover may have followed it between two polls.
+fn completed_switchover<'a>(before: &ClusterView, view: &'a ClusterView) -> Option<&'a HistoryEntry> {
+    let last = view.history.iter().rfind(|entry| entry.epoch > before.epoch && entry.reason == PromotionReason::Switchover);
+    last.filter(|entry| entry.outcome == Outcome::Served)
 }
 
 /// The promotion's recorded reason, or else the cluster status, because older agents record none.

@@ -28,6 +28,8 @@ pub(crate) struct FakeState {
     pub(crate) error: Option<ActError>,
     /// The next switchover promotes the old primary again.
     pub(crate) roll_back: bool,
+    /// The target of a switchover crashes: the outcome of its promotion, and the member that is promoted next.
+    pub(crate) target_crash: Option<(Outcome, MemberId)>,
     /// The next switchover promotes this member, regardless of the request.
     pub(crate) forced_target: Option<MemberId>,
     /// The next switchover is aborted before any member is promoted.
@@ -83,6 +85,7 @@ impl FakeAgent {
             actions: Vec::new(),
             error: None,
             roll_back: false,
+            target_crash: None,
             forced_target: None,
             abort: false,
             log_filter: String::new(),
@@ -159,6 +162,10 @@ impl FakeAgent {
             self.promote(old, PromotionReason::Restart);
         } else {
             self.promote(to, PromotionReason::Switchover);
+        }
+        if let Some((outcome, next)) = self.with_state(|state| state.target_crash) {
+            self.with_state(|state| state.cluster.history.last_mut().expect("just pushed").outcome = outcome);
+            self.promote(next, PromotionReason::Crash);
         }
     }
 }

@@ -282,6 +282,17 @@ fn rolled_back_switchover_fails() {
 }
 
 #[test]
+fn switchover_succeeds_if_its_target_has_served_despite_a_crash() {
+    use regent_core::state::Outcome::{Failed, Served};
+    for (outcome, next, epoch) in [(Failed, 2, 9), (Served, 2, 8), (Served, 3, 8)] {
+        let fixture = Fixture::new();
+        fixture.fake.with_state(|state| state.target_crash = Some((outcome, MemberId(next))));
+        let output = fixture.run(&["switchover", "--to", "db-2", "--yes"]);
+        assert!(stdout_of(&output).contains(&format!("completed: db-2 is primary in epoch {epoch}")), "{}", stderr_of(&output));
+    }
+}
+
+#[test]
 fn switchover_fails_if_another_member_is_promoted() {
     let fixture = Fixture::new();
     fixture.fake.with_state(|state| state.forced_target = Some(MemberId(3)));
