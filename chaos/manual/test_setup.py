@@ -392,6 +392,7 @@ def test_standby_site():
     run("db3", "systemctl start regent-supervisor regent-agent")
     run("db3", "regentctl list || true", "standby of the source server…", poll=True)
     run("db3", "regentctl list || true", "…the other site never received…", poll=True)
+    run("db1", "regentctl doctor || true", "…m101 of the other site may hold acknowledged writes…", poll=True)
     database = "-- -At app" if ENGINE == "postgres" else "-- -N app"
     run("db3", f"regentctl sql --user regent --member m101 -c 'SELECT max(id) FROM orders' {database}", "149", poll=True)
     run("db3", "regentctl reclone m101 --yes")

@@ -244,7 +244,7 @@ reasons! {
     LossUnknown: "A failover may have lost writes, and the former primary's last position is unknown.",
         "Compare the data with the applications' records.";
     NeverFollowedSite: "A standby member has not replicated since its site was active.",
-        "Promote another member.";
+        "Save its own writes, and reclone it.";
 }
 
 impl Reason {

@@ -94,14 +94,16 @@ pub(crate) fn not_serving(serving: &Serving) -> String {
 /// Promotions and aborted switchovers, oldest first.
 pub(crate) fn history(view: &ClusterView) -> String {
     let mut table = new_table(&["EPOCH", "TIME", "PRIMARY", "FORMER", "REASON", "OUTCOME", "GAP", "PHASES", "LOST", "WHY"]);
+    // The source's present address may not be the one that it had then.
+    let name = |id: MemberId| if id.is_source() { "the source server".to_owned() } else { name(view, id) };
     for entry in &view.history {
         let time = i64::try_from(entry.at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         let color = if matches!(entry.outcome, Outcome::Failed | Outcome::GivenUp) { Color::Red } else { Color::Reset };
         table.add_row([
             number_cell(entry.epoch.0.to_string()),
             Cell::new(time.map_or_else(String::new, |time| time.to_string())),
-            Cell::new(name(view, entry.member)),
-            Cell::new(entry.former.map_or_else(String::new, |former| name(view, former))),
+            Cell::new(name(entry.member)),
+            Cell::new(entry.former.map_or_else(String::new, name)),
             Cell::new(variant_name(&entry.reason)),
             Cell::new(variant_name(&entry.outcome)).fg(color),
             number_cell(milliseconds(entry.until_writable_ms())),

@@ -19,6 +19,7 @@ use regent_core::{Clocks, ClusterState, EngineKind, MemberId, Position, Reason, 
 use regent_node::clock;
 
 use super::{Event, Runtime};
+use crate::server::ops::site::UNREPLICATED_WRITES;
 
 const WRITE_PROBE: &str = "write";
 const CACHED_STATUS_MAX_AGE: Duration = Duration::from_millis(100);
@@ -72,20 +73,23 @@ impl Runtime {
         report.warnings.extend(regent_node::pod::ownership::warning(&self.shared.agent_dir));
         report.warnings.extend(self.shared.client_rules.warning(self.member.state(), self.member.is_serving()));
         report.warnings.extend(self.shared.external.as_ref().and_then(regent_node::external::ExternalPrimary::warnings));
-        report.warnings.extend(self.never_followed_warning().filter(|_| report.position.is_some()));
+        let never_followed = self.never_followed_warning(report);
+        report.warnings.extend(never_followed);
         report.warnings.extend(self.shared.migration.warning());
         report.warnings.extend(self.shared.operations.warnings());
         report.warnings.extend(self.shared.fencing.borrow().status.warnings());
     }
 
-    /// Keeps `cutover --lost` from preferring a member that has none of the lost site's writes, and may have diverged. While that
-    /// site answers, the member follows it or reports why it cannot.
-    fn never_followed_warning(&self) -> Option<String> {
+    /// The other site repeats this warning, and `cutover --lost` avoids the member. It is left out while the member is only about to
+    /// follow, as in each planned cutover.
+    fn never_followed_warning(&self, report: &Report) -> Option<String> {
         let (state, external) = (self.member.state(), self.shared.external.as_ref().filter(|external| external.is_site())?);
-        let is_site_down = state.is_standby() && matches!(*self.other_site.borrow(), SiteCheck::Absent);
+        let is_stuck = matches!(*self.other_site.borrow(), SiteCheck::Absent) || report.trouble.contains(UNREPLICATED_WRITES);
         let lineage = external.lineage().filter(|lineage| !lineage.given_up);
-        (is_site_down && may_hold_own_writes(state, lineage.as_ref()))
-            .then(|| Reason::NeverFollowedSite.tag("this member has none of the writes that the other site took after this one"))
+        (is_stuck && state.is_standby() && report.position.is_some() && may_hold_own_writes(state, lineage.as_ref())).then(|| {
+            Reason::NeverFollowedSite
+                .tag("it lacks all writes since the other site took over, and may hold writes that only it has")
+        })
     }
 
     pub(crate) fn member_view(&self, now: Clocks) -> MemberView {

@@ -7,7 +7,7 @@ mod follow;
 mod freeze;
 mod reclone;
 mod shutdown;
-mod site;
+pub(crate) mod site;
 mod start;
 mod stop;
 

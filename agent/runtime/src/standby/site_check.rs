@@ -71,7 +71,7 @@ impl Round<'_> {
     async fn resolve(&self, other: &OtherSite) -> Option<String> {
         let address = Site::primary_in(&other.view).unwrap_or_else(|| "a member".to_owned());
         match other.verdict(self.state, self.started_ms, wall_ms()) {
-            Verdict::Idle => None,
+            Verdict::Idle => stranded_writes_warning(other),
             Verdict::Settle => {
                 confirm_site_roles(self.shared, self.state.epoch).await;
                 None
@@ -129,6 +129,14 @@ impl Round<'_> {
              data"
         )
     }
+}
+
+fn stranded_writes_warning(other: &OtherSite) -> Option<String> {
+    let stranded = other.view.members.iter().filter(|member| member.warning_of(&[Reason::NeverFollowedSite]).is_some());
+    let names = stranded.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+    (!names.is_empty()).then(|| {
+        Reason::NeverFollowedSite.tag(format!("{names} of the other site may hold acknowledged writes that this site lacks"))
+    })
 }
 
 fn unfenced_warning(error: &anyhow::Error) -> String {

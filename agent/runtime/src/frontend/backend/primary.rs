@@ -267,6 +267,9 @@ fn describe_successor(view: &ClusterView, to: Option<MemberId>) -> String {
         Some(named) if progress(named) < furthest => format!("{} and discard the later writes of {best}", named.name),
         Some(named) => named.name.clone(),
         None if best.is_empty() => "the most advanced replica".to_owned(),
+        None if furthest.is_some_and(|(_, has_followed, _)| !has_followed) => {
+            format!("the most advanced replica (now {best}), which lacks all writes since the other site took over")
+        }
         None => format!("the most advanced replica (now {best})"),
     }
 }
@@ -297,6 +300,15 @@ mod tests {
             [None, Some(2), Some(4)].map(|to| describe_successor(&view, to.map(MemberId))),
             ["the most advanced replica (now m2 or m5)", "m2", "m4 and discard the later writes of m2 or m5"]
         );
+    }
+
+    #[test]
+    fn dry_run_says_if_no_member_has_followed_the_lost_site() {
+        let warnings = vec![Reason::NeverFollowedSite.tag("x")];
+        let member =
+            MemberView { id: MemberId(1), name: "m1".to_owned(), position_amount: Some(9), warnings, ..MemberView::default() };
+        let view = ClusterView { primary: Some(MemberId::SOURCE), members: vec![member], ..ClusterView::default() };
+        assert!(describe_successor(&view, None).ends_with("(now m1), which lacks all writes since the other site took over"));
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::{Executor, PEER_TIMEOUT, TIMEOUT};
 const FOLLOW_OP: &str = "follow";
 /// The error for a member that may hold writes that the other site lacks. This happens if its site was declared lost or accepted
 /// writes on its own, and was fenced when the sites reconnected.
-const UNREPLICATED_WRITES: &str = "it may hold acknowledged writes that the other site never received: nothing was changed. To \
+pub(crate) const UNREPLICATED_WRITES: &str = "it may hold acknowledged writes that the other site never received: nothing was changed. To \
      discard them: `regentctl reclone MEMBER`. To keep them: stop the other site permanently, then `regentctl cutover --lost \
      --to MEMBER`";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
