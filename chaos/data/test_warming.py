@@ -93,6 +93,12 @@ def status(cluster, member):
     return json.loads(cluster.ctl("warming", "-o", "json"))["members"][member.number - 1]
 
 
+def wait_for_pass(cluster, replica):
+    wait_for(
+        "a pass", lambda: (now := status(cluster, replica))["completed_at_ms"] and now["read_bytes"] and not now["percent"], 60
+    )
+
+
 def pages_read(member, query):
     counter = "SHOW GLOBAL STATUS LIKE 'Innodb_pages_read'"
     before, *_, after = member.admin().lines(f"{counter}; {query}; {counter}")
@@ -117,9 +123,7 @@ def assert_only_the_hot_rows_are_cached(member):
 def test_replicas_follow_the_primarys_cache(cluster, replica):
     assert status(cluster, replica)["inactive"] == "disabled"
     cluster.ctl("config", "set", "warming.enabled=true")
-    wait_for(
-        "a pass", lambda: (now := status(cluster, replica))["completed_at_ms"] and now["read_bytes"] and not now["percent"], 60
-    )
+    wait_for_pass(cluster, replica)
     assert_only_the_hot_rows_are_cached(replica)
     if POSTGRES:
         assert cluster.db.sql("SELECT count(*) FROM pg_proc WHERE prosrc = 'pg_buffercache_pages'", "postgres") == "0"
@@ -157,9 +161,7 @@ def test_a_switchover_waits_for_its_target(cluster, replica):
 @pytest.mark.engines("mysql", "mariadb")
 def test_a_switchover_does_not_scan_a_warm_target_again(cluster, replica):
     cluster.ctl("config", "set", "warming.enabled=true")
-    wait_for(
-        "a pass", lambda: (now := status(cluster, replica))["completed_at_ms"] and now["read_bytes"] and not now["percent"], 60
-    )
+    wait_for_pass(cluster, replica)
     counter = "SHOW GLOBAL STATUS LIKE 'Handler_read_next'"
     before = int(replica.admin().sql(counter).split()[1])
     cluster.ctl("switchover", "--yes", "--to", replica.name)

@@ -313,6 +313,6 @@ mod tests {
     #[test]
     fn migration_login_is_not_locked() {
         let sql = lock_sql("it's me");
-        assert!(sql.contains("User <> 'it''s me'") && sql.contains(&is_regent_account()), "{sql}");
+        assert!(sql.contains("User <> 'it''s me'") && sql.contains(&format!("WHERE NOT {}", is_regent_account())), "{sql}");
     }
 }
