@@ -316,6 +316,18 @@ impl HistoryEntry {
     pub fn until_writable_ms(&self) -> f64 {
         self.phases_ms.iter().filter(|(phase, _)| *phase != "publish").map(|(_, ms)| ms).sum()
     }
+
+    /// The primary that clients had before this entry of `history`. After a failed promotion, [`Self::former`] names a member that
+    /// never served, so it cannot tell a change of primary from a rollback.
+    #[must_use]
+    pub fn served_before<'a>(
+        &self,
+        history: impl IntoIterator<Item = &'a Self, IntoIter: DoubleEndedIterator>,
+    ) -> Option<MemberId> {
+        let earlier = history.into_iter().rev().filter(|earlier| earlier.epoch < self.epoch);
+        let first_attempt = earlier.take_while(|earlier| matches!(earlier.outcome, Outcome::Failed | Outcome::Pending)).last();
+        first_attempt.filter(|_| self.outcome != Outcome::GivenUp).unwrap_or(self).former
+    }
 }
 
 impl MemberInfo {

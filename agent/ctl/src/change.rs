@@ -356,9 +356,7 @@ fn unexpected_outcome(
     if entry.outcome == Outcome::GivenUp {
         return Some(format!("the {action} was aborted: {reason}"));
     }
-    // `entry.former` would not do: a target whose first promotion has failed replaces itself.
-    let last_served = view.history.iter().rfind(|earlier| earlier.epoch < entry.epoch && earlier.outcome == Outcome::Served);
-    let rolled_back = last_served.is_some_and(|last| last.member == entry.member) || Some(entry.member) == before.primary;
+    let rolled_back = [entry.served_before(&view.history), before.primary].contains(&Some(entry.member));
     if rolled_back && before.primary.is_some() {
         return Some(format!("the {action} was rolled back: {primary} is primary again; {reason}"));
     }

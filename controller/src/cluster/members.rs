@@ -7,6 +7,7 @@ use regent_core::Reason;
 use regent_core::health::{Answer, Health};
 use regent_core::message::{self, ServerStatus};
 use regent_core::serving::Serving;
+use regent_core::state::{HistoryEntry, Outcome};
 use regent_core::view::{ClusterView, VolumeView};
 use serde::Deserialize;
 
@@ -30,8 +31,8 @@ pub struct View {
     /// Whether a write would succeed; `None` if the reply was too incomplete to tell.
     #[serde(default)]
     pub serving: Option<Serving>,
-    /// The changes of primary and the aborted switchovers, oldest first.
-    #[serde(default)]
+    /// The completed promotions and the aborted switchovers, oldest first.
+    #[serde(default, deserialize_with = "primary_changes")]
     pub history: Vec<PrimaryChange>,
 }
 
@@ -41,9 +42,19 @@ pub struct View {
 pub struct PrimaryChange {
     /// The member that was promoted, or stayed primary.
     pub(crate) member: u64,
-    /// The previous primary. It equals `member` after an aborted switchover.
+    /// The primary that served before. It equals `member` after a switchover that was aborted or rolled back.
     pub(crate) former: Option<u64>,
     pub(crate) at_ms: u64,
+}
+
+fn primary_changes<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<PrimaryChange>, D::Error> {
+    let history = Vec::<HistoryEntry>::deserialize(deserializer)?;
+    let change = |entry: &HistoryEntry| PrimaryChange {
+        member: entry.member.0,
+        former: entry.served_before(&history).map(|former| former.0),
+        at_ms: entry.at_ms,
+    };
+    Ok(history.iter().filter(|entry| matches!(entry.outcome, Outcome::Served | Outcome::GivenUp)).map(change).collect())
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

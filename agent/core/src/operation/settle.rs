@@ -70,13 +70,12 @@ fn switchover_step(operation: &Operation, state: &ClusterState) -> Option<Step> 
         let aborted = state.history.back().filter(|_| state.switchovers > switchovers)?;
         return Some((Status::Failed, format!("it was aborted: {}", aborted.why)));
     }
-    let mut promotions = state.history.iter().filter(|entry| entry.epoch > epoch).peekable();
-    let former = promotions.peek().and_then(|first| first.former);
-    let Some(served) = promotions.find(|entry| entry.outcome == Outcome::Served) else {
+    let Some(served) = state.history.iter().find(|entry| entry.epoch > epoch && entry.outcome == Outcome::Served) else {
         return Some((Status::Running, "switching over".to_owned()));
     };
     let name = MemberNames::from(state).name_or_id(served.member);
-    Some(match Some(served.member) != former && operation.target.is_none_or(|target| target == served.member) {
+    let has_moved = served.served_before(&state.history) != Some(served.member);
+    Some(match has_moved && operation.target.is_none_or(|target| target == served.member) {
         true => (Status::Done, format!("{name} is primary")),
         false => (Status::Failed, format!("{name} is primary: {}", served.why)),
     })

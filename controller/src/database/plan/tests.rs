@@ -300,6 +300,15 @@ fn rollout_switches_over_to_the_pod_that_is_replaced_last() {
         observed.view.as_mut().unwrap().history = vec![serde_json::from_value(rollback).unwrap(); rollbacks];
         assert_eq!(switchover(&database, &observed).0, index, "{rollbacks} rollbacks, {ago_s} s ago");
     }
+    for (last, index) in [(3, None), (1, Some(0))] {
+        let entry = |epoch, member, former, outcome| {
+            json!({ "epoch": epoch, "member": member, "former": former, "outcome": outcome, "at_ms": now_ms,
+                "reason": "switchover", "phases_ms": {}, "lost": 0 })
+        };
+        let history = [entry(2, 3, 2, "served"), entry(3, 1, 3, "failed"), entry(4, last, 1, "served")];
+        observed.view.as_mut().unwrap().history = serde_json::from_value::<View>(json!({ "history": history })).unwrap().history;
+        assert_eq!(switchover(&database, &observed).0, index, "m{last} serves after the target's first promotion has failed");
+    }
     database.spec.restarts = Some("Sun 02:00-05:00".to_owned());
     assert_eq!(switchover(&database, &observed), (None, 3), "no pod is being replaced");
 }

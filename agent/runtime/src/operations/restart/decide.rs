@@ -223,7 +223,7 @@ fn may_restart_in_place(state: &ClusterState, primary: MemberId) -> bool {
     if !restart.restarted_in_place {
         return restart.queue.contains(&primary) || restart.selected.contains(&primary) || restart.switchover.is_some();
     }
-    let has_moved = state.history.back().is_some_and(|entry| entry.former != Some(entry.member));
+    let has_moved = state.history.back().is_some_and(|entry| entry.served_before(&state.history) != Some(entry.member));
     has_moved && (restart.completed as usize) < RESTARTS_PER_MEMBER_MAX * restart.participants.len()
 }
 

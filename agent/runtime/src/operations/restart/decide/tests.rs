@@ -101,6 +101,17 @@ fn standby_limit_is_lowered_again_after_a_failover() {
 }
 
 #[test]
+fn member_whose_first_promotion_failed_counts_as_a_new_primary() {
+    for (last, has_moved) in [(2, true), (1, false)] {
+        let mut state = ClusterState::default();
+        (state.operations.restart.restarted_in_place, state.operations.restart.participants) = (true, vec![MemberId(1)]);
+        [1, 2, last].into_iter().for_each(|member| promote(&mut state, member));
+        state.history[1].outcome = Outcome::Failed;
+        assert_eq!(may_restart_in_place(&state, MemberId(last)), has_moved);
+    }
+}
+
+#[test]
 fn promoted_replica_restarts_in_place_only_if_it_was_selected() {
     let mut state = ClusterState::default();
     promote(&mut state, 2);
