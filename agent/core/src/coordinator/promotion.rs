@@ -209,8 +209,8 @@ impl Coordinator {
     /// committed the promotion after that request, so no further quorum check is needed.
     pub(super) fn send_promote(&mut self, now: Clocks, member: MemberId, epoch: Epoch, request: Option<(u64, u64, Nonce)>) {
         if let Some(obstacle) = self.obstacle_in(&self.state) {
-            // The member's deadline starts after the fence. With any other obstacle it runs on, and its end allows a handover.
-            if matches!(obstacle, Obstacle::Unfenced { .. }) {
+            // A live member's deadline starts after the fence. With any other obstacle it runs on, and its end allows a handover.
+            if matches!(obstacle, Obstacle::Unfenced { .. }) && self.present_report(now, member).is_some() {
                 self.promoted_at = Some((epoch, now));
             }
             return self.yield_to_other_site(obstacle);

@@ -242,6 +242,19 @@ fn survivor_is_promoted_only_after_it_has_fenced_a_lost_site_that_started_with_i
 }
 
 #[test]
+fn member_that_dies_during_the_fence_is_replaced_meanwhile() {
+    let mut lost = other_site(MemberId(101), PromotionReason::Restart);
+    lost.view.history[0].at_ms = RETURNED_MS - 500;
+    let mut site =
+        Site { other: SiteCheck::Answered(Arc::new(lost), RETURNED_MS - 1000), ..Site::new(promoted_site(), CAUGHT_UP) };
+    let selected = |site: &mut Site| (site.run(), site.state.primary.as_ref().unwrap().member);
+    let (_, first) = selected(&mut site);
+    site.members = CAUGHT_UP.iter().copied().filter(|(id, _)| *id != first).collect::<Vec<_>>().leak();
+    let (end, second) = selected(&mut site);
+    assert!(end == End::Waits && second != first, "{end:?}, {second}: {}", site.coordinator.status());
+}
+
+#[test]
 fn primary_warns_of_a_site_for_which_its_failover_would_wait() {
     let mut alone = OtherSite { is_from_leader: false, ..survivor() };
     alone.view.phase = Some(Phase::Appointed);
