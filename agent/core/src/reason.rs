@@ -245,6 +245,8 @@ reasons! {
         "Compare the data with the applications' records.";
     NeverFollowedSite: "A standby member has not replicated since its site was active.",
         "Save its own writes, and reclone it.";
+    SiteNotReplicating: "No member of the standby site replicates.",
+        "Repair that site, or remove `source`.";
 }
 
 impl Reason {

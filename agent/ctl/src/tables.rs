@@ -246,6 +246,8 @@ fn member_row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
             (role.as_str().to_owned(), Color::Green)
         }
         (role, ServerStatus::Running) => (role.as_str().to_owned(), Color::Reset),
+        // It may run behind a broken link.
+        (role, ServerStatus::Stopped) if member.id.is_source() => (format!("{} (unreachable)", role.as_str()), Color::Red),
         (role, server) => (format!("{} ({})", role.as_str(), variant_name(&server)), Color::Red),
     };
     let lag = match (member.lag, member.lag_ms) {
@@ -350,6 +352,13 @@ mod tests {
         let mut view = ClusterView { members: vec![MemberView { why_not, ..synchronous_replica() }], ..ClusterView::default() };
         view.sync.mode = SyncMode::Sync;
         assert!(cluster(&view).contains(" no  "), "{}", cluster(&view));
+    }
+
+    #[test]
+    fn source_that_does_not_answer_is_not_shown_as_stopped() {
+        let source =
+            MemberView { id: MemberId::SOURCE, role: Role::Primary, server: ServerStatus::Stopped, ..MemberView::default() };
+        assert!(cluster(&ClusterView { members: vec![source], ..ClusterView::default() }).contains("primary (unreachable)"));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use regent_core::message::Role;
 use regent_core::view::{ClusterView, MemberView};
-use regent_core::{EngineKind, Epoch, MemberId};
+use regent_core::{EngineKind, Epoch, MemberId, Reason};
 use serde_json::json;
 
 use super::ledger::ROW_COUNTS_QUERY;
@@ -140,7 +140,10 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
     ensure!(count_clones(second) == clones, "a member of the second site was recloned");
 
     match options.only {
-        Some(Stage::Change) => swap_roles(second, first, writers, &log).await,
+        Some(Stage::Change) => {
+            swap_roles(second, first, writers, &log).await?;
+            stop_standby(second, first, &log).await
+        }
         Some(Stage::Loss) => {
             writers.stop().await?;
             lose_site(second, first, &log).await?;
@@ -196,6 +199,17 @@ async fn swap_roles(new: &Cluster, old: &Cluster, writers: Writers, log: &impl F
     let ledger = writers.stop().await?;
     log(&check_rows(&Connector::application(new, router_ports(new)[0]), &ledger).await?);
     ensure_in_time!(gap < MAX_WRITE_OUTAGE, "no client could write for {gap:?}");
+    Ok(())
+}
+
+/// The active site warns while its standby is down.
+async fn stop_standby(active: &Cluster, standby: &Cluster, log: &impl Fn(&str)) -> Result<()> {
+    let warns = |view: &ClusterView| view.members.iter().any(|member| member.warning_of(&[Reason::SiteNotReplicating]).is_some());
+    stop_all_members(standby)?;
+    active.wait_until("the active site warns of its standby", HEALTH_TIMEOUT, warns).await?;
+    start_all_members(standby)?;
+    active.wait_until("the warning has ended", HEALTH_TIMEOUT, |view| !warns(view)).await?;
+    log("the active site warned while its standby was down");
     Ok(())
 }
 

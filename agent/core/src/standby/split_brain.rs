@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use super::serving_primary;
+use crate::health::Health;
 use crate::lineage::{self, Lineage};
 use crate::state::{HistoryEntry, Outcome, PromotionReason, last_cutover};
 use crate::view::ClusterView;
@@ -92,6 +93,14 @@ impl OtherSite {
             // A member that is alone may have missed the handover.
             Verdict::Idle
         }
+    }
+
+    /// Whether the other site is a standby with a member that receives and applies this site's writes.
+    #[must_use]
+    pub fn is_replicating(&self) -> bool {
+        let mut members = self.view.members.iter().filter(|member| !member.id.is_source());
+        self.view.primary.is_some_and(MemberId::is_source)
+            && members.any(|member| Health::of(member, &self.view).has_all_data.is_yes())
     }
 
     /// Whether a reclone from the other site may discard this site's data. The clock offset may have arisen after the promotions,

@@ -23,6 +23,8 @@ use crate::shared::Shared;
 /// For this long after the agent's start, the other site may be starting too, so it is polled more often.
 const START_PERIOD: Duration = Duration::from_secs(30);
 const START_INTERVAL: Duration = Duration::from_millis(400);
+/// The standby may stop replicating for this long without a warning, as it does in a failover at either site.
+const REPLICATION_GAP_MAX: Duration = Duration::from_secs(30);
 
 struct Round<'a> {
     shared: &'a Shared,
@@ -45,6 +47,7 @@ async fn run(shared: Arc<Shared>, sender: watch::Sender<SiteCheck>) {
         return;
     };
     let (started, started_ms) = (Instant::now(), wall_ms());
+    let mut replicated_at = started;
     loop {
         let is_starting = started.elapsed() < START_PERIOD;
         let was_absent = matches!(*sender.borrow(), SiteCheck::Absent);
@@ -57,11 +60,17 @@ async fn run(shared: Arc<Shared>, sender: watch::Sender<SiteCheck>) {
         sender
             .send_replace(answer.as_ref().map_or(SiteCheck::Absent, |other| SiteCheck::Answered(Arc::clone(other), started_ms)));
         let round = Round { shared: &shared, site, state: &state, started_ms };
-        external.warn(match answer {
-            Ok(other) if is_serving_primary(&shared, &state) => round.resolve(&other).await,
-            Ok(other) => round.fence_before_promotion(&other).await,
-            Err(error) => round.warn_of_silence(&error).await,
-        });
+        let is_primary = is_serving_primary(&shared, &state);
+        if state.is_standby() || answer.as_ref().is_ok_and(|other| other.is_replicating()) {
+            replicated_at = Instant::now();
+        }
+        let conflict = match &answer {
+            Ok(other) if is_primary => round.resolve(other).await,
+            Ok(other) => round.fence_before_promotion(other).await,
+            Err(error) => round.warn_of_silence(error).await,
+        };
+        let has_no_standby = is_primary && replicated_at.elapsed() > REPLICATION_GAP_MAX;
+        external.warn(conflict.or_else(|| has_no_standby.then(|| no_standby_warning(answer.err()))));
         sleep(if is_starting { START_INTERVAL } else { PROBE_TIMEOUT }).await;
     }
 }
@@ -137,6 +146,11 @@ fn stranded_writes_warning(other: &OtherSite) -> Option<String> {
     (!names.is_empty()).then(|| {
         Reason::NeverFollowedSite.tag(format!("{names} of the other site may hold acknowledged writes that this site lacks"))
     })
+}
+
+fn no_standby_warning(error: Option<anyhow::Error>) -> String {
+    let cause = error.map_or_else(|| "see `regentctl list` there".to_owned(), |error| Reason::escape(&format!("{error:#}")));
+    Reason::SiteNotReplicating.tag(format!("the other site does not replicate, so it lacks the latest writes: {cause}"))
 }
 
 fn unfenced_warning(error: &anyhow::Error) -> String {
