@@ -48,7 +48,13 @@ macro_rules! is_member_account {
 }
 pub(crate) use is_member_account;
 
-/// An SQL condition on a column `user`: whether Regent has created that account, permanently or for a task.
-pub(crate) fn is_regent_account() -> String {
-    format!("(user REGEXP '{REGENT_ACCOUNT_PATTERN}' OR user REGEXP '^regent_(read(_[0-9]+)?|load|views)$')")
+/// An SQL condition: whether Regent has created the account that the expression `user` names, permanently or for a task.
+pub(crate) fn is_regent_account(user: &str) -> String {
+    // MySQL's REGEXP fails on a literal in the character set `binary`, which a session may have.
+    format!("({user} REGEXP _utf8mb4'{REGENT_ACCOUNT_PATTERN}|^regent_(read(_[0-9]+)?|load|views)$')")
+}
+
+/// An SQL condition for `init_connect`: whether the session is one of Regent's.
+pub(crate) fn is_regent_session() -> String {
+    is_regent_account("SUBSTRING_INDEX(CURRENT_USER(), _utf8mb4'@', 1)")
 }

@@ -191,7 +191,7 @@ fn finish_sql(config: &Config, members: &[MemberId]) -> String {
     let grants: String = members.iter().map(|member| accounts::member_sql(config, *member)).collect();
     format!(
         "RESET SLAVE ALL;\nDELETE FROM mysql.global_priv WHERE {};\nFLUSH PRIVILEGES;\n{}{}{grants}SHUTDOWN",
-        is_regent_account(),
+        is_regent_account("user"),
         accounts::agent_sql(config),
         accounts::CREATE_TABLES,
     )

@@ -81,7 +81,7 @@ fn lock_sql(login: &str) -> String {
     format!(
         "INSERT IGNORE INTO regent.closed SELECT User, Host FROM mysql.global_priv WHERE NOT {} AND User <> {} \
          AND {IS_UNLOCKED}; {LOCK_ACCOUNTS}",
-        is_regent_account(),
+        is_regent_account("user"),
         literal(login)
     )
 }
@@ -313,6 +313,6 @@ mod tests {
     #[test]
     fn migration_login_is_not_locked() {
         let sql = lock_sql("it's me");
-        assert!(sql.contains("User <> 'it''s me'") && sql.contains(&format!("WHERE NOT {}", is_regent_account())), "{sql}");
+        assert!(sql.contains("User <> 'it''s me'") && sql.contains(&format!("WHERE NOT {}", is_regent_account("user"))), "{sql}");
     }
 }

@@ -7,13 +7,18 @@ use regent_supervisor::relay::RELAY_LOG;
 
 use crate::config::{Config, other_engine_files};
 use crate::mysql_family::plugins::split_values;
-use crate::mysql_family::secret_options;
+use crate::mysql_family::{is_regent_session, secret_options};
 use crate::{password_recovery, replication_tls};
 
 /// The `init_connect` statement while clients are kept out. The server ends every new session in which the statement fails. It
 /// does not run for accounts with CONNECTION ADMIN (the agent's), and lets the members' replication accounts in.
-pub(super) const REJECT_CLIENTS: &str = "BEGIN NOT ATOMIC IF CURRENT_USER() NOT LIKE 'regent%' THEN \
-    SIGNAL SQLSTATE '08004' SET MESSAGE_TEXT = 'closed: not known to be on the current history'; END IF; END";
+pub(super) fn reject_clients() -> String {
+    format!(
+        "BEGIN NOT ATOMIC IF NOT {} THEN \
+         SIGNAL SQLSTATE '08004' SET MESSAGE_TEXT = 'closed: not known to be on the current history'; END IF; END",
+        is_regent_session()
+    )
+}
 
 /// A replica applies in parallel, except while it replays relay logs or serves a clone. Changing this needs a stopped applier.
 pub(super) const PARALLEL_APPLY: &str = "SET GLOBAL slave_parallel_threads=16";
@@ -93,7 +98,7 @@ pub(super) fn start(config: &Config) -> Start {
         // Without `report_host`, the primary lists a replica under the address that it has connected from.
         format!("--report-port={}", config.port),
         format!("--relay-log={RELAY_LOG}"),
-        format!("--init-connect={REJECT_CLIENTS}"),
+        format!("--init-connect={}", reject_clients()),
     ]);
     args.extend(FIXED_OPTIONS.iter().map(|arg| (*arg).to_owned()));
     Start {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use regent_core::{EngineKind, Position};
 
-use super::launch::REJECT_CLIENTS;
+use super::launch::reject_clients;
 use super::receive::drain;
 use super::state::ServerState;
 use super::write_lock;
@@ -223,7 +223,8 @@ pub(super) async fn soft_fence(
 
 /// Admits clients, or keeps new ones out.
 pub(super) async fn admit_clients(sql: &mut Session, call: &Call, open: bool) -> Result<(), SqlError> {
-    sql.run(call, &format!("SET GLOBAL init_connect={}", literal(if open { "" } else { REJECT_CLIENTS }))).await
+    let statement = if open { String::new() } else { reject_clients() };
+    sql.run(call, &format!("SET GLOBAL init_connect={}", literal(&statement))).await
 }
 
 /// Ends client sessions with KILL SOFT. A hard KILL would commit transactions that wait for replicas.

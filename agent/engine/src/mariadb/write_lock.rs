@@ -33,7 +33,9 @@ pub(super) async fn acquire(
     target: &Target,
     wants_events: bool,
 ) -> Result<Option<Session>, EngineError> {
-    if !wants_events && sql.row(call, &format!("{BYPASS_ACCOUNTS} AND NOT {} LIMIT 1", is_regent_account())).await?.is_none() {
+    if !wants_events
+        && sql.row(call, &format!("{BYPASS_ACCOUNTS} AND NOT {} LIMIT 1", is_regent_account("user"))).await?.is_none()
+    {
         return Ok(None);
     }
     let mut session = target.connect(call).await?;

@@ -12,11 +12,7 @@ use super::init_connect;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Call, Session, literal};
-use crate::mysql_family::{clients, is_member_account};
-
-/// An `init_connect` that fails for all accounts but Regent's, so the server ends new client sessions. (`offline_mode` would also
-/// disconnect the replicas.) The status query recognizes this value by its prefix.
-const REJECT_CLIENTS: &str = "SET @closed = IF(CURRENT_USER() LIKE 'regent%', 0, (SELECT 1 UNION ALL SELECT 2))";
+use crate::mysql_family::{clients, is_member_account, is_regent_session};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -32,8 +28,11 @@ const CLIENT_SESSIONS_SQL: &str = concat!(
     ")"
 );
 
+/// Sets an `init_connect` that fails for all accounts but Regent's, so the server ends new client sessions. (`offline_mode` would
+/// also disconnect the replicas.) The status query recognizes this value by its prefix.
 pub(super) fn reject_clients_sql() -> String {
-    format!("SET GLOBAL init_connect = {}", literal(REJECT_CLIENTS))
+    let statement = format!("SET @closed = IF({}, 0, (SELECT 1 UNION ALL SELECT 2))", is_regent_session());
+    format!("SET GLOBAL init_connect = {}", literal(&statement))
 }
 
 /// Admits new sessions by restoring the configured `init_connect`. A value that was set directly on the server is kept.
@@ -42,7 +41,7 @@ pub(super) fn admit_clients_sql(config: &Config) -> String {
     format!("SET GLOBAL init_connect = IF(@@GLOBAL.init_connect LIKE 'SET @closed =%', {configured}, @@GLOBAL.init_connect)")
 }
 
-/// Whether this `init_connect` is [`REJECT_CLIENTS`].
+/// Whether this `init_connect` is that of [`reject_clients_sql`].
 pub(super) fn rejects_clients(init_connect: &str) -> bool {
     init_connect.starts_with("SET @closed =")
 }

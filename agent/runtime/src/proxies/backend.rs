@@ -108,7 +108,7 @@ fn issue_proxy_certificate(ca: &DatabaseCa, hosts: &[String]) -> io::Result<Cert
 }
 
 fn is_user_account(name: &str) -> bool {
-    let is_member = name.strip_prefix("regent_m").is_some_and(|id| id.parse::<u64>().is_ok());
+    let is_member = name.strip_prefix("regent_m").is_some_and(|id| id.trim_end_matches("_async").parse::<u64>().is_ok());
     !is_member && !matches!(name, "regent" | "regent_clone") && !name.starts_with("regent_check") && !name.contains('\0')
 }
 
@@ -131,7 +131,11 @@ mod tests {
     #[test]
     fn regents_accounts_and_invalid_hosts_are_refused() {
         assert!(["app", "o'brien", "regent_app", "regent_monitor"].into_iter().all(is_user_account));
-        assert!(!["regent", "regent_m1", "regent_check", "regent_clone", "regent\0"].into_iter().any(is_user_account));
+        assert!(
+            !["regent", "regent_m1", "regent_m1_async", "regent_check", "regent_clone", "regent\0"]
+                .into_iter()
+                .any(is_user_account)
+        );
         let is_valid = |host: &str| check_hosts(&[host.to_owned()]).is_ok();
         assert!(["localhost", "db.shop.svc", "10.0.0.1", "::1"].into_iter().all(is_valid));
         assert!(!["", "*.svc", "a b", "db:5432"].into_iter().any(is_valid));

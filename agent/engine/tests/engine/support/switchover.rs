@@ -17,6 +17,13 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) -> (Cluster, En
     let (old, new) = (cluster.engine(0), cluster.engine(1));
     let mut app = cluster.client(0).await;
     insert(&mut app, 1).await.expect("write");
+    let lookalike = "CREATE USER regent_app IDENTIFIED BY 'secret'; GRANT SELECT ON app_db.* TO regent_app";
+    run(&mut cluster.admin(0).await, lookalike).await.expect("create an account");
+    let admits_lookalike = async || {
+        let connected = super::sql::connect(&cluster.members[0].config, spec.ssl, "regent_app", "secret", true).await;
+        if let Ok(mut session) = connected { run(&mut session, "SELECT 1").await.is_ok() } else { false }
+    };
+    assert!(admits_lookalike().await);
 
     // A client holds a lock that blocks `read_only`.
     let mut locker = cluster.client(0).await;
@@ -35,6 +42,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) -> (Cluster, En
     run(&mut transaction, "COMMIT").await.expect_err("a commit after the final position");
     run(&mut app, "SELECT 1").await.expect_err("a session outlived the demotion");
     assert!(cluster.try_client(0).await.is_err(), "the former primary admits clients");
+    assert!(!admits_lookalike().await, "an account that is named like Regent's is admitted");
     assert_eq!(old.connected_replicas(TIMEOUT).await.expect("list replicas").len(), 1, "replicas stay attached");
 
     let frozen = cluster.freeze_receiver(1, Some(&position)).await;
