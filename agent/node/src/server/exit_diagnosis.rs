@@ -11,6 +11,12 @@ const ERROR_MARKERS: [&str; 4] = ["[ERROR]", "FATAL: ", "PANIC: ", "could not bi
 /// Errors that give no cause: they only announce the abort, or were sent to a client.
 const UNINFORMATIVE_ERRORS: [&str; 2] = ["Aborting", "the database system is"];
 
+/// Lines that say why a running server has crashed. PostgreSQL logs its shutdown after them.
+const CRASH_CAUSES: [&str; 4] = ["PANIC:  ", ") was terminated by signal ", "Assertion failure", " got signal "];
+
+/// The ends of MySQL's and MariaDB's crash reports, which are longer than the output that the supervisor keeps.
+const CRASH_REPORT_ENDS: [&str; 2] = ["what is causing the crash", "Kernel version: "];
+
 /// Messages about essential files missing from a non-empty data directory. Files elsewhere do not count: their volume may merely
 /// be unmounted.
 const MISSING_DATA_MESSAGES: [&[&str]; 5] = [
@@ -40,14 +46,14 @@ fn before_clients(tail: &str) -> &str {
     first_client_line.iter().filter_map(|marker| tail.find(marker)).min().map_or(tail, |end| &tail[..end])
 }
 
-/// The cause to show to operators. If the server failed while `starting`, this is its first error. Otherwise it is the last line,
-/// because earlier errors may be unrelated to the exit.
+/// The cause to show to operators. If the server failed while `starting`, this is its first error. Otherwise it is the cause of a
+/// crash or the last line, because earlier errors may be unrelated to the exit.
 pub fn explain(tail: &str, starting: bool, ports: &str) -> String {
     let mut lines = tail.lines().map(str::trim).filter(|line| !line.is_empty());
     let has = |line: &str, markers: &[&str]| markers.iter().any(|marker| line.contains(marker));
     let cause =
         starting.then(|| lines.clone().find(|line| has(line, &ERROR_MARKERS) && !has(line, &UNINFORMATIVE_ERRORS))).flatten();
-    match cause {
+    match cause.or_else(|| lines.clone().find(|line| has(line, &CRASH_CAUSES))) {
         Some(cause) if cause.contains("Address already in use") => {
             format!("{cause}; stop the process that listens on {ports}, or choose another `database.port`")
         }
@@ -57,6 +63,7 @@ pub fn explain(tail: &str, starting: bool, ports: &str) -> String {
             [cause].into_iter().chain(details).collect::<Vec<_>>().join("; ")
         }
         Some(cause) => cause.to_owned(),
+        None if has(tail, &CRASH_REPORT_ENDS) => "it has crashed: the supervisor's log has its report".to_owned(),
         None => lines.next_back().unwrap_or_default().to_owned(),
     }
 }
@@ -120,6 +127,18 @@ mod tests {
                 message.ends_with("stop the process that listens on port 23306, or choose another `database.port`"),
                 "{message}"
             );
+        }
+    }
+
+    #[test]
+    fn crash_is_named_instead_of_the_last_line() {
+        let panic = "PANIC:  could not write to file \"pg_wal/xlogtemp.9\": No space left on device";
+        let after = "LOG:  WAL writer process (PID 9) was terminated by signal 6: Aborted\nLOG:  database system is shut down\n";
+        assert_eq!(explain(&format!("{panic}\n{after}"), false, ""), panic);
+        for end in
+            ["information that should help you find out what is causing the crash.\n", "Kernel version: Linux version 6.1\n"]
+        {
+            assert!(explain(end, false, "").starts_with("it has crashed"), "{end}");
         }
     }
 
