@@ -194,10 +194,11 @@ fn parse_origin_url(all: &BTreeMap<String, String>, text: &str, policy: Option<&
     let parts = path.trim_end_matches('/').rsplit_once('/').filter(|(url, cluster)| !url.ends_with('/') && !cluster.is_empty());
     let (url, cluster) = parts.ok_or_else(|| invalid_annotation(FROM, text, hint))?;
     check_url(FROM, text, url)?;
-    let (mut target, mut history) = (Vec::new(), None);
+    let (mut target, mut history, mut skips) = (Vec::new(), None, Vec::new());
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         match pair.split_once('=') {
             Some(("founding", id)) if !id.is_empty() && history.is_none() => history = Some(format!("--founding={id}")),
+            Some(("skip", transaction)) if !transaction.is_empty() => skips.push(format!("--skip-transaction={transaction}")),
             Some(("at", at)) if target.is_empty() && at.parse::<jiff::Timestamp>().is_ok() => {
                 target = vec!["--at".to_owned(), at.to_owned()];
             }
@@ -214,7 +215,7 @@ fn parse_origin_url(all: &BTreeMap<String, String>, text: &str, policy: Option<&
     if target.is_empty() {
         target.push("--latest".to_owned());
     }
-    let target = history.into_iter().chain(target).collect();
+    let target = history.into_iter().chain(target).chain(skips).collect();
     // Default to this cluster's own backup credentials, which also fit the backups of an earlier cluster with this name.
     let own = policy.map(|policy| &policy.repo);
     let repo = BackupRepository {
@@ -348,6 +349,8 @@ mod tests {
         assert_eq!(origin("gs://b/p/shop?before=0/1A2B").target, ["--before=0/1A2B"]);
         assert_eq!(origin("s3://b/shop?founding=4f0c-1").target, ["--founding=4f0c-1", "--latest"]);
         assert_eq!(origin("s3://b/shop?before=7&founding=4f0c").target, ["--founding=4f0c", "--before=7"]);
+        let skips = origin("s3://b/shop?skip=0-1-7&skip=0-1-9").target;
+        assert_eq!(skips, ["--latest", "--skip-transaction=0-1-7", "--skip-transaction=0-1-9"]);
         let own = parsed(&[(STORE, "s3://b"), (SECRET, "keys"), (FROM, "s3://b/shop")]).unwrap().origin.unwrap();
         assert_eq!(own.repo.secret.as_deref(), Some("keys"));
     }

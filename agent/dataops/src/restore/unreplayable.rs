@@ -32,7 +32,8 @@ fn remedy(engine: EngineKind) -> &'static str {
     match engine {
         EngineKind::Postgres => "pass it to --before to stop there, or choose a time after the next base backup",
         EngineKind::Mysql | EngineKind::Mariadb => {
-            "pass it to --before to stop there, or to --skip-transaction to go on without its changes"
+            "pass it to --before to stop there, or to --skip-transaction to go on without its changes (on Kubernetes, to \
+             ?before= or ?skip= in the URL of `from`)"
         }
     }
 }

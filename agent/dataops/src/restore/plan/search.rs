@@ -254,7 +254,11 @@ fn list_others(others: &[&HistoryRecord]) -> String {
         return String::new();
     }
     let names = others.iter().rev().take(MAX_LISTED_HISTORIES).map(|record| describe_history(record));
-    format!("; other backup histories have this name, select one with --backup-history: {}", names.collect::<Vec<_>>().join(", "))
+    format!(
+        "; other backup histories have this name, select one with --backup-history (on Kubernetes, with ?founding=ID in the URL of \
+         `from`): {}",
+        names.collect::<Vec<_>>().join(", ")
+    )
 }
 
 pub(super) fn describe_history(record: &HistoryRecord) -> String {
