@@ -126,8 +126,9 @@ fn account_step(database: &Database, cluster: &ClusterName, observed: &ObservedS
         return publish(creds);
     }
     let next = creds.next.as_ref()?;
-    let keep_s =
-        if *next == creds.password { DEFAULT_GRACE_S } else { parse_grace_period(&creds.asked).unwrap_or(DEFAULT_GRACE_S) };
+    let requested_s = parse_grace_period(&creds.asked).unwrap_or(DEFAULT_GRACE_S);
+    // The same password is set again after a restore, which may have revived one that was expired because it had leaked.
+    let keep_s = if *next == creds.password { requested_s.min(DEFAULT_GRACE_S) } else { requested_s };
     Some(Step::Renew { pod: pod?, account, told: Credentials { began: cluster_password_hash, ..creds.clone() }, keep_s })
 }
 
@@ -341,6 +342,9 @@ mod tests {
             matches!(&steps[..], [Step::Renew { keep_s: DEFAULT_GRACE_S, .. }, Step::Renew { .. }, Step::Renew { .. }]),
             "{steps:?}"
         );
+        observed.told.values_mut().for_each(|creds| creds.asked = "now".to_owned());
+        let steps = steps_of(&database("now"), &observed);
+        assert!(matches!(&steps[..], [Step::Renew { keep_s: 0, .. }, ..]), "{steps:?}");
         for creds in observed.told.values_mut() {
             (creds.asked, creds.next) = ("720h".to_owned(), Some("new".to_owned()));
         }
