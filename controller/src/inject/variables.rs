@@ -78,7 +78,10 @@ pub(crate) fn inherit(container: &Container, variables: &Variables) -> Inherited
     for (name, hint) in ignored.chain(IGNORED_SWITCHES.iter().filter(|(name, _)| is_on(container, name))) {
         inherited.warnings.push(format!("{name} is ignored: {hint}"));
     }
-    let has_locale = variables.initdb_args.iter().any(|name| variable(container, name).is_some());
+    // A value from a Secret or ConfigMap is unknown here.
+    let may_set_locale =
+        |entry: Value| entry["value"].as_str().is_none_or(|args| args.contains("locale") || args.contains("--lc-"));
+    let has_locale = variables.initdb_args.iter().filter_map(|name| variable(container, name)).any(may_set_locale);
     if !variables.initdb_args.is_empty() && !has_locale && variable(container, "LANG").is_some() {
         inherited
             .warnings

@@ -403,6 +403,17 @@ fn image_variables_are_applied_or_cause_a_warning() {
 }
 
 #[test]
+fn ignored_lang_is_reported_unless_initdb_gets_a_locale() {
+    let mut before = pod("postgres:17", "/var/lib/postgresql/data");
+    for (args, is_reported) in [("", true), ("--data-checksums", true), ("-k --lc-collate=de_DE", false), ("--locale=C", false)] {
+        before["spec"]["containers"][0]["env"] =
+            json!([{ "name": "LANG", "value": "de_DE.UTF-8" }, { "name": "POSTGRES_INITDB_ARGS", "value": args }]);
+        let warnings = inject(&before, KNOWN, &options()).unwrap().warnings;
+        assert_eq!(warnings.iter().any(|warning| warning.starts_with("LANG")), is_reported, "{args}");
+    }
+}
+
+#[test]
 fn image_variables_are_looked_up_in_env_from_sources() {
     let mut before = pod("postgres:17", "/var/lib/postgresql/data");
     before["spec"]["containers"][0]["envFrom"] = json!([{ "secretRef": { "name": "shop" } }]);
