@@ -109,7 +109,7 @@ impl AgentBackend {
             )
         })?;
         if !status.doing.is_empty() {
-            return Err(ActError::Conflict(format!("this member is already {}", status.doing)));
+            return Err(ActError::Conflict(format!("{} is already {}", self.shared.name_of(self.shared.me), status.doing)));
         }
         crate::data::backup::request(&self.shared, actor).await
     }
