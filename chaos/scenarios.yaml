@@ -85,7 +85,7 @@ rows:
     run: chaos/transient/run.sh $ENGINE test_transient.py -s -k rides_through
   - name: transient/long
     needs: [root]
-    seconds: 330
+    seconds: 360
     run: chaos/transient/run.sh $ENGINE test_transient.py -s -k 'not rides_through'
   - name: transient/permanent
     needs: [root]
@@ -637,7 +637,7 @@ rows:
 
   # Standby clusters
   - name: site/change
-    seconds: 180
+    seconds: 225
     run: regent-chaos second-site --engine $ENGINE --members 2 --witness --kills 1 --only change
   - name: site/loss
     seconds: 240

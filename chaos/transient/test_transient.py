@@ -1,13 +1,15 @@
 """Faults that end by themselves cost no server, no session and no open transaction."""
 
 import itertools
+import re
 import threading
 import time
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
-from commands import wait_for
-from host_cluster import DIGEST, ROUTER, started
+from commands import run, wait_for
+from host_cluster import DIGEST, ROUTER, SERVER, started
 from workload import Session
 
 STALLS = """pause:primary:2 pause:all:4 pause:replicas:4 net:primary:2 net:all:4 loss:all:30 disk:primary:4 disk:all:4 disk:all:15
@@ -83,6 +85,27 @@ class TestThreeMembers:
         durability, fault = case.split("-")
         cluster.set_durability(durability)
         survives(cluster, fault)
+
+    def test_no_connections_queue_up_at_a_suspended_server(self, cluster):
+        cluster.set_durability("sync")
+        primary = cluster.wait_healthy()
+        (pid,) = primary.pids_of(Path(cluster.install.server).name)
+
+        def queued():
+            listeners = run(*primary.inside(), "ss", "--listening", "--numeric", "--tcp", "--unix")
+            return re.findall(rf"LISTEN +(\d+) .*[:.](?:{SERVER}|{SERVER + 1})\b", listeners)
+
+        with ExitStack() as fault:
+            for host in cluster.hosts:
+                fault.enter_context(host.net())
+            wait_for("the suspension", lambda: "State:\tT" in Path(f"/proc/{pid}/status").read_text())
+            # Work that has begun may still connect.
+            time.sleep(10)
+            before = queued()
+            time.sleep(15)
+            assert before
+            assert queued() == before
+        assert cluster.wait_healthy() == primary
 
     def test_one_command_changes_the_tolerance(self, cluster):
         cluster.set_durability("sync")

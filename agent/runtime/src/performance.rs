@@ -71,7 +71,7 @@ impl Sampler {
         let mut pause = PERIOD;
         loop {
             tick::sleep(pause).await;
-            let result = if shared.server_up.load(Ordering::Relaxed) {
+            let result = if shared.may_poll_server() {
                 self.sample().await
             } else {
                 Err(EngineError::new("sample sessions", Fault::Unreachable, "the database server is not running"))

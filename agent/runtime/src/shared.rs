@@ -161,6 +161,12 @@ impl Shared {
         MemberNames::from(&*self.state()).apply(text)
     }
 
+    /// Whether periodic work may connect to the server. At a suspended one, connections queue up, and take all its slots when it
+    /// resumes.
+    pub(crate) fn may_poll_server(&self) -> bool {
+        self.server_up.load(Ordering::Relaxed) && !self.suspended.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn name_of(&self, member: MemberId) -> String {
         MemberNames::from(&*self.state()).name_or_id(member)
     }

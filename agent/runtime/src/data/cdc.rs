@@ -1,6 +1,5 @@
 //! Change data capture (CDC): requests the rolling restart that enables it, and warns about consumers that hold disk space.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -85,7 +84,7 @@ impl CdcManager {
         let enabled = self.state.borrow().settings.change_data_capture;
         let Some(wal) = self.engine.wal_retention() else { return };
         wal.set_cdc_enabled(enabled);
-        if !self.shared.server_up.load(Relaxed) {
+        if !self.shared.may_poll_server() {
             return;
         }
         match wal.check_cdc_consumers(SQL_TIMEOUT).await {

@@ -38,6 +38,8 @@ impl Prober {
             tick::sleep(POLL_INTERVAL).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
                 self.shared.conditions.record_archive(0, None);
+            }
+            if !self.shared.may_poll_server() {
                 continue;
             }
             if let Some(wal) = self.engine.wal_retention() {

@@ -163,7 +163,7 @@ pub(super) async fn reconcile(shared: &Shared) -> anyhow::Result<()> {
 }
 
 fn running_server(shared: &Shared) -> Option<&dyn Administration> {
-    shared.operations.administration().filter(|_| shared.server_up.load(Relaxed) && !shared.suspended.load(Relaxed))
+    shared.operations.administration().filter(|_| shared.may_poll_server())
 }
 
 async fn read_if_changed(shared: &Shared) {

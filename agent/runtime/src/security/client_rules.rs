@@ -1,7 +1,6 @@
 //! Applies the user's client authentication rules, and warns if they are not in effect or differ between members.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -62,7 +61,7 @@ impl Prober {
         let Some(clients) = self.engine.client_control() else { return };
         loop {
             tick::sleep(PERIOD).await;
-            if self.shared.server_up.load(Ordering::Relaxed) {
+            if self.shared.may_poll_server() {
                 apply(&self.shared, clients).await;
             }
         }

@@ -324,7 +324,7 @@ impl TlsManager {
             loop {
                 tick::sleep(if self.is_settled() { IDLE_TICK } else { BUSY_TICK }).await;
                 self.poll_peers().await;
-                if self.shared.server_up.load(Ordering::Relaxed) {
+                if self.shared.may_poll_server() {
                     self.check_certificate().await;
                     if let Err(error) = self.engine.replication_tls().write_anchors(self.shared.host()).await {
                         tracing::debug!(%error, "The certificates of other members' servers are not in place yet");

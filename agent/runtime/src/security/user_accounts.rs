@@ -60,7 +60,7 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, conf
                 next_expiry = 0;
             }
             let now = now();
-            if !shared.serving.load(Relaxed) || now < next_expiry {
+            if !shared.serving.load(Relaxed) || !shared.may_poll_server() || now < next_expiry {
                 continue;
             }
             match engine.user_accounts().end_old_passwords(now, SQL_TIMEOUT).await {

@@ -1,6 +1,5 @@
 //! Flow control: slows the primary's commits by [`regent_core::member::Member::commit_delay`], so that replicas can keep up.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::probes::Prober;
@@ -27,7 +26,7 @@ impl Prober {
     }
 
     async fn delay_commits(&self, delay: Duration) -> bool {
-        if !self.shared.server_up.load(Ordering::Relaxed) {
+        if !self.shared.may_poll_server() {
             return false;
         }
         let Some(binlog) = self.engine.binlog_replication() else { return true };

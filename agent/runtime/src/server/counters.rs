@@ -1,6 +1,5 @@
 //! Polls the local server's counters for the metrics every 30 s. Database sizes cost more, and are read every 5 minutes.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use regent_engine::Resource;
@@ -23,7 +22,7 @@ impl Prober {
         let mut pause = INITIAL_DELAY;
         loop {
             sleep(std::mem::replace(&mut pause, PERIOD)).await;
-            if !self.shared.server_up.load(Ordering::Relaxed) {
+            if !self.shared.may_poll_server() {
                 self.shared.conditions.metrics().database.update(None);
                 (polls, pause) = (0, INITIAL_DELAY);
                 continue;

@@ -1,6 +1,5 @@
 //! Periodically ends the sessions of dead clients, so that their locks are released.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::probes::Prober;
@@ -14,7 +13,7 @@ impl Prober {
         let Some(clients) = self.engine.client_control() else { return };
         loop {
             tick::sleep(PERIOD).await;
-            if self.shared.server_up.load(Ordering::Relaxed)
+            if self.shared.may_poll_server()
                 && let Err(error) = clients.end_dead_clients(DEADLINE).await
             {
                 tracing::debug!(%error, "Cannot check for dead clients");

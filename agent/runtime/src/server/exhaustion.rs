@@ -1,6 +1,5 @@
 //! Spares a server whose clients have used up a shared resource, and names the resource and its holders.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use regent_core::Reason;
@@ -92,7 +91,7 @@ impl Prober {
     /// A server without a free file descriptor accepts no connection, and so returns no error that could name the cause.
     async fn lacking_resource(&self) -> Option<Resource> {
         let reported = self.shared.exhaustion.take();
-        if !self.shared.server_up.load(Relaxed) {
+        if !self.shared.may_poll_server() {
             return None;
         }
         if !matches!(reported, None | Some(Resource::Connections | Resource::Handles)) {

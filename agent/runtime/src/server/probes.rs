@@ -103,8 +103,7 @@ impl Prober {
         self.state.borrow().settings.probe_timeout()
     }
 
-    /// Whether the server process is suspended. It is then not probed, because the probes' connections would queue up and use all
-    /// its connection slots when it resumes.
+    /// See [`Shared::may_poll_server`].
     fn is_suspended(&self) -> bool {
         self.shared.suspended.load(Ordering::Relaxed)
     }
@@ -128,7 +127,7 @@ impl Prober {
         let mut timed_out = false;
         loop {
             self.wait_for_poll(IDLE_TICK).await;
-            if !self.shared.server_up.load(Ordering::Relaxed) || self.is_suspended() {
+            if !self.shared.may_poll_server() {
                 self.shared.conditions.record(Source::Probe("kept"), None);
                 continue;
             }
@@ -303,7 +302,7 @@ impl Prober {
     async fn check_databases(self) {
         loop {
             sleep(DB_CHECK_PERIOD).await;
-            if !self.shared.server_up.load(Ordering::Relaxed) {
+            if !self.shared.may_poll_server() {
                 continue;
             }
             match self.engine.check_latent_faults(DB_CHECK_TIMEOUT).await {

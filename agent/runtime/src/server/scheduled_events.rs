@@ -25,7 +25,7 @@ impl Prober {
     pub(crate) async fn watch_scheduled_events(self) {
         loop {
             tick::sleep(PERIOD).await;
-            if self.shared.serving.load(Ordering::Relaxed) {
+            if self.shared.serving.load(Ordering::Relaxed) && self.shared.may_poll_server() {
                 record_disabled(&*self.engine).await;
             }
         }

@@ -28,7 +28,10 @@ impl Prober {
             let is_stuck =
                 obstacle == Some(WriteBlocker::CommitsWait) && self.state.borrow().settings.durability == Durability::Strict;
             waited = if is_stuck { waited + PERIOD } else { Duration::ZERO };
-            if is_stuck && let Err(error) = self.unblock_once(binlog, waited).await {
+            if is_stuck
+                && self.shared.may_poll_server()
+                && let Err(error) = self.unblock_once(binlog, waited).await
+            {
                 tracing::warn!(%error, "Cannot check why commits wait");
             }
         }
