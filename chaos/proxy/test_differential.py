@@ -42,6 +42,9 @@ def run_round(cluster, proxy, scripts):
     for replay in replays:
         background(replay.run_until, len(replay.script.steps)).result(90)
         replay.session.close()
+    # The twins come last. A first temporary table creates a schema, upon which PostgreSQL parses all prepared statements again,
+    # so a twin would change the results of the sessions that still wait.
+    for replay in replays:
         direct = Replay(port, replay.script, -replay.number)
         background(direct.run_until, len(replay.results)).result(90)
         direct.session.close()
@@ -89,6 +92,11 @@ def test_each_result_is_equal_or_a_retryable_error(pairs):
         print(f"{name:32}", ", ".join(f"{count} {outcome}" for outcome, count in outcomes.most_common()))
     if differences := list(filter(None, itertools.starmap(difference, pairs))):
         pytest.fail("\n".join(differences), pytrace=False)
+
+
+def test_new_primary_takes_each_state_that_the_proxy_has_accepted(pairs):
+    failed = [describe(replay, replay.script.steps) for replay, _ in pairs if replay.closed_for == "restore_failed"]
+    assert failed == []
 
 
 def test_plain_sessions_move(pairs):
