@@ -156,7 +156,7 @@ impl Prober {
     }
 
     async fn record_readers(&self) {
-        let Some(own) = own_position(&self.shared) else { return };
+        let Some(own) = own_position(&self.shared).filter(|_| self.shared.may_poll_server()) else { return };
         let readers = self.engine.log_readers(&own, TIMEOUT).await.unwrap_or_default();
         let readers = readers.into_iter().map(|(name, position)| (name.trim_end_matches("_async").to_owned(), position));
         let members: Vec<String> = self.shared.state().members.keys().map(|id| replication_account(*id)).collect();
