@@ -41,7 +41,7 @@ WORDINGS = "agent/core/src/compat.rs"
 FOREIGN = {
     *("Binlog Dump", "sent all", "Waiting for", "waiting for", "the database system is", "could not bind", "configuration file "),
     *("record cannot match because", "No space left", "No space left on device", "Input/output error", "Read-only file system"),
-    *("exceeded quota", "Regent's, for the cluster"),
+    *("exceeded quota", "got signal", "Regent's, for the cluster"),
 }
 STRING = r'"((?:[^"\\]|\\.)*)"'
 MATCH = re.compile(
