@@ -49,7 +49,8 @@ const PROMOTION_BLOCKERS: [Reason; 4] =
     [Reason::FencingFailed, Reason::TakeoverUnsafe, Reason::SiteSuperseded, Reason::SiteSplitBrain];
 
 /// A standby never promotes a member by itself.
-const SOURCE_REMEDY: &str = "Check the source server or the other site. If it is lost for good, run `regentctl cutover --lost`.";
+const SOURCE_REMEDY: &str = "Check the source server or the other site, and the link to it. If it is lost for good, run \
+    `regentctl cutover --lost`. If only the link is down, that causes a split brain.";
 
 type CheckResult = Result<(), (Reason, String)>;
 
@@ -116,6 +117,9 @@ fn outlives_its_agent(primary: &MemberView) -> bool {
 
 fn check_primary(primary: &MemberView, problems: Reasons) -> CheckResult {
     let fail = |reason, problem: &str| Err((reason, format!("the primary {} {problem}", primary.name)));
+    if primary.id.is_source() && primary.server == ServerStatus::Stopped {
+        return fail(Reason::NoPrimary, "is unreachable, but may still accept writes");
+    }
     let never_reported = primary.server == ServerStatus::Unknown && primary.age_ms.is_none();
     if never_reported || problems.has(Reason::MemberUnreachable) {
         return fail(Reason::MemberUnreachable, "does not report its status");
@@ -172,6 +176,15 @@ mod tests {
             Serving::of(&ClusterView { primary: Some(MemberId(1)), phase, members, ..ClusterView::default() }).ok
         };
         assert_eq!([serves(5000, 100), serves(0, 100), serves(5000, 4000)], [true, false, false]);
+    }
+
+    #[test]
+    fn unreachable_source_is_not_said_to_refuse_writes() {
+        let source =
+            MemberView { id: MemberId::SOURCE, name: "a1".to_owned(), server: ServerStatus::Stopped, ..MemberView::default() };
+        let (primary, leader, phase) = (Some(MemberId::SOURCE), Some(MemberId(1)), Some(Phase::Serving));
+        let serving = Serving::of(&ClusterView { primary, leader, phase, members: vec![source], ..ClusterView::default() });
+        assert_eq!(serving.message, "the primary a1 is unreachable, but may still accept writes");
     }
 
     #[test]

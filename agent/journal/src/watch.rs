@@ -130,13 +130,10 @@ impl Watch {
     fn promotion_events(&mut self, status: Status<'_>) -> Vec<(u64, Event)> {
         let key = |entry: &HistoryEntry| Some((entry.epoch, entry.at_ms));
         let recorded = status.history.iter().rposition(|entry| key(entry) == self.promotion);
-        let name = |id: MemberId| {
-            status
-                .cluster
-                .members
-                .iter()
-                .find(|member| member.id == id)
-                .map_or_else(|| id.to_string(), |member| member.name.clone())
+        let name = |id: MemberId| match status.cluster.members.iter().find(|member| member.id == id) {
+            Some(member) => member.name.clone(),
+            None if id.is_source() => "the source server".to_owned(),
+            None => id.to_string(),
         };
         let newest = status.history.last().map(|entry| entry.epoch);
         let mut events = Vec::new();

@@ -172,6 +172,18 @@ fn member_sends_a_notification_only_for_its_own_new_promotion() {
 }
 
 #[test]
+fn former_source_is_not_named_like_a_member() {
+    let fields = serde_json::json!({
+        "epoch": 2, "member": 7, "former": 0, "reason": "switchover", "at_ms": 0, "outcome": "served", "phases_ms": {}, "lost": 0
+    });
+    let (cutover, member, cluster): (HistoryEntry, _, _) =
+        (serde_json::from_value(fields).unwrap(), MemberView::default(), cluster());
+    let cluster = ClusterView { members: Vec::new(), ..cluster };
+    let events = Watch::default().step(Status { history: &[&cutover], ..status(&member, &cluster) });
+    assert!(events[0].1.summary().contains("replaced the source server"), "{events:?}");
+}
+
+#[test]
 fn backups_that_were_due_during_an_outage_are_recorded() {
     let (mut watch, member, cluster) = (Watch::default(), MemberView::default(), cluster());
     let hourly = Status { next_backup_ms: &|after| Some(after / 60 * 60 + 60), ..status(&member, &cluster) };
