@@ -39,6 +39,7 @@ mod replica;
 pub(crate) mod settings;
 mod snapshot_barrier;
 mod state;
+mod stuck_clone;
 mod stuck_commits;
 mod sync_set;
 mod temporary;
@@ -582,6 +583,11 @@ impl BinlogReplication for Mysql {
 
     async fn abandon_commits_that_block_clone(&self, deadline: Duration) -> Result<usize, EngineError> {
         self.abandon_commits(&Call::new("end the commits that block a clone", deadline)).await
+    }
+
+    async fn abort_clone_that_blocks_applier(&self, deadline: Duration) -> Result<bool, EngineError> {
+        let call = Call::new("find a clone that blocks the applier", deadline);
+        stuck_clone::abort(&mut *self.status.lock(&call).await?, &call).await
     }
 
     async fn failed_transaction(&self, deadline: Duration) -> Result<Option<FailedTransaction>, EngineError> {

@@ -20,6 +20,7 @@ pub(crate) mod probes;
 pub(crate) mod reachability;
 pub(crate) mod reclone;
 pub(crate) mod scheduled_events;
+mod stuck_clone;
 mod stuck_commits;
 pub(crate) mod unapplied;
 pub(crate) mod verify;

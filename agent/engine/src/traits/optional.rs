@@ -222,6 +222,14 @@ pub trait BinlogReplication: Send + Sync {
         Ok(0)
     }
 
+    /// Ends a clone of this replica if it and the applier wait for each other. Returns whether there was one.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`]. Retry.
+    async fn abort_clone_that_blocks_applier(&self, _deadline: Duration) -> Result<bool, EngineError> {
+        Ok(false)
+    }
+
     /// Delays each group commit by `delay`. Zero restores the user's setting.
     ///
     /// # Errors

@@ -83,6 +83,7 @@ impl Prober {
         crate::task::spawn(self.clone().watch_exhaustion());
         crate::task::spawn(self.clone().throttle_commits());
         crate::task::spawn(self.clone().unblock_commits());
+        crate::task::spawn(self.clone().abort_stuck_clones());
         crate::task::spawn(self.clone().restart_paused_replay());
         crate::task::spawn(self.clone().drain());
         crate::task::spawn(self.poll_replicas());
