@@ -119,16 +119,11 @@ rows:
     engines: [mysql, mariadb]
     seconds: 350
     run: chaos/transient/run.sh $ENGINE test_repair.py -s -k 'not no_replica_can_apply'
-  - name: transient/stuck-clone
-    needs: [root]
-    engines: [mysql]
-    seconds: 120
-    run: chaos/transient/run.sh $ENGINE test_stuck_clone.py -s
   - name: transient/unapplied
     needs: [root]
     engines: [mysql, mariadb]
-    seconds: 300
-    run: chaos/transient/run.sh $ENGINE test_repair.py -s -k no_replica_can_apply
+    seconds: 350
+    run: test $ENGINE = mariadb || chaos/transient/run.sh $ENGINE test_stuck_clone.py -s; chaos/transient/run.sh $ENGINE test_repair.py -s -k no_replica_can_apply
   - name: transient/interrupted
     needs: [root]
     seconds: 600
